@@ -19,7 +19,6 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.digest import short
 from mosaik.errors import CodecError, ConfigError
-from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.entry import EntryKind
@@ -27,7 +26,6 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.change import describe_refusals
-from mosaik.schema.recorded import has_rows, is_of_machine, is_pinned
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
@@ -173,7 +171,7 @@ def _require_same_kind(
     if (first := log.get(log.hard_state.first_command)) is not None:
         has_effects = split_effects(first.payload)[0] is not None
     elif log.snapshot is not None:
-        has_effects = is_of_machine(log.snapshot.metadata.machine)
+        has_effects = log.snapshot.metadata.machine.is_of_machine
     else:
         return
     if has_effects != (runner_of(machine) is not None):
@@ -192,10 +190,8 @@ def _require_fit(store: Store, old: LogIdentity, machine: StateMachine[Any, Any,
     """
     runner = runner_of(machine)
     record = _newest_record(store, old) if runner is not None else None
-    if runner is None or record is None or not has_rows(record):
+    if runner is None or record is None or not record.is_of_machine:
         _require_decodable(store, old, machine)
-    elif not is_pinned(record):
-        raise unpinned_error("in this log")
     elif refusals := describe_refusals(RowsCode(machine, runner).compare(record)):
         raise ConfigError(
             f"cannot rebind the log: {type(machine).__name__} does not fit its schema. Check [group] "

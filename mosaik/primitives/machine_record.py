@@ -10,11 +10,7 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
 MAX_MACHINE_VERSION: Final = 1000
-#: The path of `MachineRecord.types` that holds the group's protocol version. mosaik 0.10 ignores such a
-#: path but keeps it, whereas its snapshots would drop a new field.
-_PROTOCOL: Final = "%protocol"
-#: The protocol version of a record that names none, which is that of mosaik 0.10.
-_UNRECORDED_PROTOCOL: Final = 5
+_MAX_PROTOCOL: Final = 0xFFFF
 MAX_RECORD_BYTES: Final = 256 * 1024
 _MAX_LISTED: Final = 5
 
@@ -26,17 +22,28 @@ Schema = tuple[tuple[str, str], ...]
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty.
 
-    `version`, with its command `schema`, is in force from this entry on. `signature` is that of the machine
-    that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` and
-    `types` describe the state of a `Machine`; see `mosaik.schema.recorded`. `types`
-    also holds the protocol version. A `Machine` may have several records of one version.
+    A `Machine` may have several records of one version.
+
+    Attributes:
+        version: The version that is in force from this entry on.
+        signature: That of the machine that wrote the record. After a rebind to another machine, `schema`
+            no longer applies.
+        schema: The commands of that version.
+        protocol: The version of the bond protocol that every member speaks, or 0 if none is recorded.
+        contents: The JSON document that describes the state of a `Machine`; see `mosaik.schema.recorded`.
+            It is empty for a plain `StateMachine`.
     """
 
     version: MachineVersion = 1
     signature: bytes = b""
     schema: Schema = ()
-    defaults: Schema = ()
-    types: Schema = ()
+    protocol: Annotated[int, Meta(ge=0, le=_MAX_PROTOCOL)] = 0
+    contents: bytes = b""
+
+    @property
+    def is_of_machine(self) -> bool:
+        """True if a `Machine` wrote the record, so that the state is rows."""
+        return bool(self.contents)
 
 
 machine_record_codec: Final[Codec[MachineRecord]] = PlainCodec(
@@ -56,20 +63,8 @@ def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:
 
 def has_room(record: MachineRecord) -> bool:
     """Return True if a record stays within its limit with any protocol version."""
-    return len(msgspec.msgpack.encode(with_protocol(record, 0xFFFF))) <= MAX_RECORD_BYTES
-
-
-def with_protocol(record: MachineRecord, protocol: int) -> MachineRecord:
-    """Add that every member speaks a version of the bond protocol."""
-    if protocol == protocol_of(record):
-        return record
-    types = {**dict(record.types), _PROTOCOL: str(protocol)}
-    return msgspec.structs.replace(record, types=tuple(types.items()))
-
-
-def protocol_of(record: MachineRecord) -> int:
-    """Return what `with_protocol` has added."""
-    return int(dict(record.types).get(_PROTOCOL, _UNRECORDED_PROTOCOL))
+    largest = msgspec.structs.replace(record, protocol=_MAX_PROTOCOL)
+    return len(msgspec.msgpack.encode(largest)) <= MAX_RECORD_BYTES
 
 
 def describe_difference(

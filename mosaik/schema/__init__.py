@@ -3,5 +3,5 @@
 * `model` describes the state, and `calls/` the commands, queries and tasks.
 * `compare` lists the differences between two descriptions, and `verdicts` says what each one needs.
   They use `subtyping` and `renames`.
-* `recorded` reads and writes the description in the log. `flat` reads that of mosaik 0.11.
+* `recorded` reads and writes the description in the log.
 """

@@ -8,7 +8,7 @@ from mosaik.schema.calls.names import TASK_PREFIX, describe_call
 from mosaik.schema.calls.tree import Pairs, Tree, tree_of
 from mosaik.schema.compare import Kind, compare
 from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.recorded import is_pinned, is_typed, read_record
+from mosaik.schema.recorded import read_record
 
 _MAX_LISTED: Final = 20
 _VERBS: Final = {
@@ -16,15 +16,13 @@ _VERBS: Final = {
     **dict.fromkeys(
         (Kind.REMOVED, Kind.ATTRIBUTE_REMOVED, Kind.INDEX_REMOVED, Kind.RETIRED), "removes"
     ),
-    Kind.UNMARKED: "removes",  # A flat record has no marks.
     **dict.fromkeys((Kind.RENAMED, Kind.CLASS_RENAMED), "renames"),
 }
 
 
 def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> str:
     """Return a text such as "adds command refund, field Order.note", or "" if there is nothing to name."""
-    new = read_record(record)
-    old = read_record(previous, new.schema if is_typed(record) else None)
+    old, new = read_record(previous), read_record(record)
     if old.schema is None or new.schema is None or previous.signature != record.signature:
         return ""
     lists = _changed_calls(previous, record)
@@ -32,10 +30,6 @@ def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> s
     for change in compare("", in_force, new.schema, old.history, previous.version):
         lists.setdefault(_VERBS.get(change.kind, "changes"), []).append(change.subject)
     lists["records"] = [*_new_defaults(old.defaults, new.defaults)]
-    if is_pinned(record) and not is_pinned(previous):
-        lists["records"] = ["the defaults, which are free to change from now on"]
-    elif is_typed(record) and not is_typed(previous):
-        lists["records"].append("the schema in the format of mosaik 0.12")
     return "; ".join(f"{verb} {_join(names)}" for verb, names in lists.items() if names)
 
 

@@ -14,8 +14,7 @@ from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.flat import attribute_fingerprints
-from mosaik.schema.recorded import is_typed, read_record
+from mosaik.schema.recorded import read_record
 from mosaik.state.values import NoValue, StandIns
 
 
@@ -31,12 +30,11 @@ class Attributes:
     def __init__(self, rows: Rows, record: MachineRecord) -> None:
         self.rows: Final = rows
         recorded = read_record(record)
-        self.is_typed: Final = is_typed(record)
         self.classes: Final = StandIns(record)
         self.label: Final = self.classes.attribute_label
         self._declared = {*self.classes.schema.attributes}
         if recorded.schema is None:
-            self._declared = {*recorded.defaults.attributes, *attribute_fingerprints(record)}
+            self._declared = {*recorded.defaults.attributes}
         self._codec = CellCodec(self.classes)
         self._defaults: dict[str, Rows] = {}
         for name, encoded in recorded.defaults.attributes.items():

@@ -23,8 +23,7 @@ class AttributeReport(msgspec.Struct, frozen=True):
 
     Attributes:
         name: The attribute's name.
-        type: Its declared type, such as "dict[str, Order]". A record of mosaik 0.11 has only the kind,
-            such as "dict" or "record". Empty if the log lacks it.
+        type: Its declared type, such as "dict[str, Order]". Empty if the log lacks it.
         rows: The number of rows that `State.rows` yields.
         size: The approximate bytes of its encoded keys and values. A default takes none.
     """

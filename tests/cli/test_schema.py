@@ -378,7 +378,11 @@ async def test_check_says_that_a_member_is_too_old_for_it(
         (None, '{"openapi": "3.1"}', "mosaik_schema"),
         (None, " " * (MAX_FILE_BYTES + 1), "more than 8 MiB"),
         ('"mosaik_schema": 2', '"mosaik_schema": 3', "has format 3"),
-        ('"mosaik_schema": 2', '"mosaik_schema": 1, "types": {}', "To renew it"),
+        (
+            '"mosaik_schema": 2',
+            '"mosaik_schema": 1, "types": {}',
+            "`mosaik schema dump MODULE:CLASS`",
+        ),
         ('"version": 1', '"version": 0', "$.version"),
         ('"signature": "', '"signature": "x', "is no schema file"),
         ('"put.count": "int"', '"put.count": "int, default zz"', "is no schema file"),

@@ -11,11 +11,9 @@ from unittest.mock import Mock, patch
 from mosaik import Machine, command
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives import machine_record
-from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
-from mosaik.state import NoValue, StateReader
-from mosaik.state.attributes import Attributes
+from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.state import StateReader
 from mosaik.state.text import to_json
 from tests.groups.runtime.snapshots.harness import running
 
@@ -79,11 +77,6 @@ async def test_default_that_the_record_lacks_is_shown_from_its_row(tmp_path: Pat
     ):
         reader = await backed_up(tmp_path)
     assert changes(reader, "limit")[0] == (None, 100, 99)
-
-
-def test_attribute_of_which_a_record_has_only_a_fingerprint_is_listed() -> None:
-    attributes = Attributes(Rows(), MachineRecord(defaults=(("limit", "0" * 16),)))
-    assert attributes.whole(*attributes.names()) is NoValue.DEFAULT
 
 
 def test_defaults_never_take_a_record_over_its_limit() -> None:

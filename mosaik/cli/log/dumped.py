@@ -19,7 +19,6 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.session_header import split_effects
-from mosaik.schema.recorded import has_rows
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of
 from mosaik.state.values import StandIns
@@ -148,5 +147,5 @@ def _is_of_machine(entry: Entry[Any]) -> bool:
             return split_effects(entry.payload)[0] is not None
         if entry.kind is EntryKind.VERSION:
             record = machine_record_of(entry)
-            return record is not None and has_rows(record)
+            return record is not None and record.is_of_machine
     return entry.kind is EntryKind.MIGRATION

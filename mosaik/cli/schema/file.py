@@ -27,10 +27,6 @@ from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 FORMAT: Final = 2
 MAX_FILE_BYTES: Final = 8 << 20
 _REMEDY: Final = "Write it again from the deployed code, with `mosaik schema dump MODULE:CLASS`"
-_RENEWAL: Final = (
-    "To renew it, check out the deployed classes, and run `mosaik schema dump MODULE:CLASS` with this "
-    "release of mosaik. Or leave out --against, to check against the running group"
-)
 #: The keys of the tables whose items take one line each.
 _TABLES: Final = ("attributes", "fields", "members", "arguments", "task_arguments")
 #: Within a shape, a literal text or else what precedes the name of the call: in its tag, or in a reference.
@@ -145,10 +141,6 @@ def read_file(path: Path) -> SchemaFile:
         # This detects UTF-16, which is what `>` writes in Windows PowerShell.
         parsed = json.loads(data)
         number = msgspec.convert(parsed, _Format).mosaik_schema
-        if number == 1:
-            raise ConfigError(
-                f"{path} was written by mosaik 0.11, which described less of the code. {_RENEWAL}"
-            )
         if number != FORMAT:
             raise ConfigError(
                 f"{path} has format {number}, but this release of mosaik reads format {FORMAT}. Use "

@@ -34,7 +34,5 @@ class VersionRange(NamedTuple):
 
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
-#: The version of mosaik 0.12, whose records of a `Machine` have a typed schema.
-PROTOCOL_0_12: Final = 7
 #: The range of this release.
 SUPPORTED: Final = VersionRange(8, 8)

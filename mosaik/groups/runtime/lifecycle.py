@@ -72,7 +72,6 @@ from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
-from mosaik.groups.runtime.machine.versions.unpinned import refuse_unpinned
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.purge.member import PlannedReopen, Purger
 from mosaik.groups.runtime.requests.owner import Requests
@@ -347,7 +346,6 @@ class RunningGroup:
         self._last_log = opened.storage
         try:
             if not self._served:
-                await refuse_unpinned(self.host.applier.code, opened)
                 self._sole_store = opened.describe().url if _is_sole(opened) else ""
                 await require_stored_record(self.host.applier.code, opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):

@@ -17,7 +17,7 @@ class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
         machine: The name of the class on the member.
         earlier: The commands from version 1 on, for a plain `StateMachine`, which replays them.
         holders: The result of `Schedule.find_holders` for the requested commands.
-        stored: The attributes and marks that have rows. A member of mosaik 0.11 names none.
+        stored: The attributes and marks that have rows.
     """
 
     machine: str

@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-A retired part stays in the schema, and gets one more item there, its `Retirement`. mosaik 0.11.0 ignores that
-item, so its clients send the part as before. Once the item is recorded, the part can have only its default.
+A retired part stays in the schema, and gets one more item there, its `Retirement`. Once that item is
+recorded, the part can have only its default.
 
 The line may then be deleted. But timers, tasks and older callers still hold the part, and so do the
 fingerprints of idempotency keys. The record therefore keeps the items of the part for good, beside the schema

@@ -1,6 +1,6 @@
 """Parse the schema text from `describe_schema` into a tree of calls, arguments and fields.
 
-Logs and clients of mosaik 0.10 hold that text, so it cannot change, and this module reads it as it is.
+Logs and clients hold that text, so it cannot change, and this module reads it as it is.
 A record that contains itself is described once, and the tree then has a cycle.
 """
 

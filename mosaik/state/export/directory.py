@@ -13,7 +13,6 @@ from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
-from mosaik.schema.model import StateSchema
 from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.export.formats import WRITERS, Writer
 from mosaik.state.export.plain import Plain
@@ -42,8 +41,7 @@ def write_directory(
     progress: ProgressTracker,
 ) -> dict[Path, int]:
     """Do `State.export`."""
-    # The record of mosaik 0.11 has too little of the types, so there the values decide.
-    plain = Plain(attributes.classes.schema if attributes.is_typed else StateSchema())
+    plain = Plain(attributes.classes.schema)
     names = _select(attributes, wanted)
     counts: dict[Path, int] = {}
     try:

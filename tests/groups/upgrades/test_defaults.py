@@ -1,20 +1,17 @@
 """No edit of a default changes the state."""
 
 from collections.abc import Callable
-from hashlib import sha256
 from typing import Any
 
 import pytest
-from msgspec import msgpack
 
-from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
+from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.pending_defaults import set_marks
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.replication import recording
-from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, release, version
@@ -155,15 +152,6 @@ def test_added_field_without_a_fixed_default_is_refused_with_a_remedy_that_works
     harness.upgrade()
     harness.restart(release(field(line.replace("UUID", "UUID | None")), version(2)))
     assert read(harness, "type(self.orders['a'].id) is UUID") == "True"
-
-
-def test_large_default_whose_rows_an_old_leader_removed_is_not_replaced() -> None:
-    first, edited = (kind_of(release(attribute(f"it: str = '{it}' * 20_000"))()) for it in "ab")
-    fingerprint = sha256(msgpack.encode(["a" * 20_000])).hexdigest()[:16]
-    flat = MachineRecord(defaults=(("it", fingerprint),), types=(("%revision", "0"),))
-    first.code.require_state(flat)
-    with pytest.raises(GroupMismatch, match=r"Shop\.it has its earlier default"):
-        edited.code.require_state(flat)
 
 
 def test_comparison_lists_an_edited_default_with_both_values() -> None:

@@ -9,7 +9,7 @@ from mosaik.groups import Consistency
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
 from tests.groups.upgrades.support import Nodes
-from tests.groups.upgrades.test_additions import OLD, read, run
+from tests.groups.upgrades.test_additions import OLD, lead, read, run
 
 MARK = "IndexOf('orders', 'cents', unique=True)"
 TWINS = "self.orders.update(a=Order(1), b=Order(1))"
@@ -45,6 +45,21 @@ async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(node
 async def test_weak_query_before_the_first_entry_reads_an_index(nodes: Nodes) -> None:
     group = (await nodes.add()).start(INDEXED(), bootstrap_expect=3)
     assert await group.query(INDEXED.read("len(self.by)"), Consistency.WEAK) == "0"
+
+
+@pytest.mark.slow
+async def test_index_waits_for_a_member_with_the_earlier_code(nodes: Nodes) -> None:
+    new, other, old = await nodes.form(OLD(), OLD(), OLD())
+    for node in new, other:
+        await node.restart(INDEXED())
+    await lead(new, nodes)
+    with pytest.raises(VersionNotInForce):
+        await read(new, "self.by")
+    await lead(old, nodes)
+    await run(old, "self.orders['a'] = Order(1)")
+    await old.restart(INDEXED())
+    await old.group.upgrade()
+    assert await read(new, "self.by") == "Table({1: 'a'})"
 
 
 def test_index_of_an_added_field_has_its_recorded_default() -> None:

@@ -7,12 +7,12 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.groups import Observer
 from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
-from mosaik.primitives.machine_record import MachineRecord, protocol_of, with_protocol
 from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, speaking
 from tests.planting import Change, edits
 from tests.waiting import until
@@ -43,11 +43,6 @@ async def recorded(node: Node) -> int:
     return node.group._running.host.applier.protocol
 
 
-def test_record_of_previous_protocol_is_unchanged() -> None:
-    assert with_protocol(MachineRecord(), 5) == MachineRecord()
-    assert protocol_of(with_protocol(with_protocol(MachineRecord(), 6), 7)) == 7
-
-
 async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: Nodes) -> None:
     (node,) = await nodes.form(V1())
     assert is_allowed(node)
@@ -65,7 +60,7 @@ async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nod
     before = node.group._running.host.applier.machine_record
     await node.restart(V2(), auto_upgrade=False)
     await until(lambda: is_allowed(node))
-    assert node.group._running.host.applier.machine_record == with_protocol(before, NEXT)
+    assert node.group._running.host.applier.machine_record == replace(before, protocol=NEXT)
     await node.group.upgrade()
     assert is_allowed(node)
 

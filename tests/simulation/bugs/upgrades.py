@@ -82,7 +82,7 @@ def added_call_runs_before_its_record(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.RECORDED_DEFAULT, seeds=3, machine=True)
 def default_is_recorded_only_with_its_addition(patch: pytest.MonkeyPatch) -> None:
     """A command may store the leader's default by leaving it out, and the next leader has another."""
-    edits(RowsCode.amended, "is_pinned(record)", "False").plant(patch)
+    edits(RowsCode.amended, "not record.is_of_machine", "True").plant(patch)
 
 
 @bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)

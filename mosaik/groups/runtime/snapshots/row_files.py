@@ -66,7 +66,6 @@ class _Header(msgspec.Struct):
     store: bytes
     snapshot_index: int
     bytes_since_snapshot: int
-    converted_at: int
 
 
 async def choose_directory(
@@ -226,7 +225,6 @@ class RowFiles:
             if (header.format, header.store) != (_FORMAT, self._store):
                 raise InvalidSnapshot("it belongs to another release or another store")
             self._paging.resume(remaining, self._pins)
-            self._applier.converted_at = header.converted_at
             if header.snapshot_index == index_of(opened.recovered.snapshot):
                 since_snapshot = header.bytes_since_snapshot
 
@@ -283,7 +281,7 @@ class RowFiles:
         self._last_index, self._last_bytes = applier.applied, applier.applied_bytes
         last, metadata = applier.last_id, applier.metadata(view.cluster_id)
         since = self._snapshots.bytes_since_snapshot
-        header = _Header(_FORMAT, self._store, index_of(view.snapshot), since, applier.converted_at)
+        header = _Header(_FORMAT, self._store, index_of(view.snapshot), since)
         pins: list[object] = []
         chunks = chain([msgspec.msgpack.encode(header)], self._paging.checkpoint(pins))
         capture = contents.Capture(applier.machine, applier.sessions.export(), take=lambda: chunks)

@@ -355,7 +355,7 @@ class Definition:
 
     def row_schema(self, record: MachineRecord) -> RowSchema:
         """Return the schema that holds while a record is in force."""
-        version, recorded = record.version, read_record(record, self.state_schema)
+        version, recorded = record.version, read_record(record)
         if recorded.schema is None:
             stored = describe(self.state, version).without_retired(version)
         else:

@@ -180,16 +180,11 @@ class DeclaredState:
         return self.attributes | replaced
 
     def classes_for(
-        self,
-        schema: RowSchema | None,
-        defaults: Defaults = OF_CODE,
-        drops: int = 1,
-        *,
-        omits_since: bool = False,
+        self, schema: RowSchema | None, defaults: Defaults = OF_CODE, drops: int = 1
     ) -> Classes:
         """Return the classes that write rows of a schema, without the fields retired by `drops`."""
         factories = self._named_factories(schema.stored.attributes if schema else ())
-        classes = Classes((), factories, omits_since=omits_since)
+        classes = Classes((), factories, omits_since=False)
         classes.declared = dict(self.classes.declared)  # That saves a walk through all types.
         classes.default_of = defaults.of_field
         classes.former_tags = schema.history.former_tags if schema else {}

@@ -50,7 +50,7 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import RowDoesNotFit, describe_refusals
-from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
+from mosaik.schema.recorded import call_defaults_of, read_record, structure_of
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: The version up to which the rows are migrated.
@@ -144,15 +144,12 @@ class Preparation:
         return Transaction(self._final, access)
 
     def _prepare_tasks(self) -> None:
-        """Convert the tasks of mosaik 0.11, hold those of a restored state, and add the periodic ones.
+        """Hold the tasks of a restored state, and add the periodic ones.
 
         A command could add those too. But two clusters that have formed apart merge only if one has none.
         """
         rows, periods = self._rows, self._definition.periods(self._record)
         store, now_ms = TaskStore(rows), self._hooks.context.time_ms
-        uses_tasks = bool(periods) or has_had_tasks(rows)
-        if uses_tasks and is_typed(self._record) and not store.is_converted:
-            store.convert(self._budget.check)
         may_get_tasks = self._draft.follows_commands and bool(periods or self._definition.tasks)
         if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
             lifecycle.hold(store, now_ms)
@@ -180,11 +177,8 @@ class Preparation:
     def _migrating(self, retired_by: int, drops: int) -> Workspace:
         definition, record, schema = self._definition, self._record, self._old.schema
         # A group's first migration may run under the record of another member's code.
-        is_foreign = (
-            record.version == self._old.record.version
-            and is_typed(record)
-            and read_record(record).schema not in (None, definition.state_schema)
-        )
+        is_own = read_record(record).schema in (None, definition.state_schema)
+        is_foreign = record.version == self._old.record.version and not is_own
         if not is_foreign:
             marked = definition.marked_schema(record.version, retired_by)
             schema = schema.with_marks(record.version, marked)
@@ -224,9 +218,8 @@ class Preparation:
         """Finish the transition, and return the deletions that it leaves."""
         definition, old, record, rows = self._definition, self._old, self._record, self._rows
         check = self._draft.row_check or row_check_before(definition, old, rows, record)
-        is_conversion = is_typed(record) and not is_typed(old.record)
         drops = definition.drops(record.version)
-        names = transition.finish(self._schema, drops, check, checks_all=is_conversion)
+        names = transition.finish(self._schema, drops, check)
         return [planning.deletion_sweep(rows, name) for name in names]
 
     def _keep_only(self, indexes: Mapping[str, DeclaredIndex]) -> None:
@@ -234,8 +227,7 @@ class Preparation:
         self._add(planning.end_index_sweeps(self._rows, indexes))
 
     def _build_indexes(self) -> None:
-        # A leader of mosaik 0.11 would not maintain an unfinished index.
-        sweeps = planning.index_sweeps(self._rows, self._indexes) if is_typed(self._record) else {}
+        sweeps = planning.index_sweeps(self._rows, self._indexes)
         self._add(planning.start_sweeps(self._rows, sweeps.values(), self._hooks.context.time_ms))
         small = self._indexes.keys() - sweeps.keys()
         with closing(self._final_transaction()) as builder:
@@ -264,8 +256,7 @@ def _defaults_before(
     """
     if record == old.record:
         return old.defaults
-    # A leader of mosaik 0.11 sets no marks.
-    kept = drop_unused(old.defaults, old.schema, rows) if is_typed(old.record) else old.defaults
+    kept = drop_unused(old.defaults, old.schema, rows)
     new = read_defaults(definition.state, definition.row_schema(record)).attributes
     added = {name: each for name, each in new.items() if name not in old.schema.stored.attributes}
     return kept._replace(attributes={**added, **kept.attributes})

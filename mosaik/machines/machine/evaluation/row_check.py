@@ -7,8 +7,7 @@ between commands. When it then puts the record in force, it checks only the rows
 fork.
 
 The log knows nothing of this, and a new leader starts again. A logged cursor would prove nothing: until the
-record is in force, a member with the old code or with mosaik 0.11 may lead, and store any old value behind
-it.
+record is in force, a member with the old code may lead, and store any old value behind it.
 """
 
 from collections.abc import Callable, Iterator
@@ -37,7 +36,7 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.recorded import is_typed, read_record, structure_of
+from mosaik.schema.recorded import read_record, structure_of
 
 
 def needs_row_check(
@@ -48,7 +47,6 @@ def needs_row_check(
         old != new
         and any(needs_slices(rows, name) for name in definition.state.attributes)
         and structure_of(old) != structure_of(new)
-        and is_typed(new)
         and read_record(new).schema == definition.state_schema
     )
 
@@ -68,10 +66,9 @@ class RowCheck:
         self._drops = definition.drops(new.version)
         self._workspace = Workspace(definition.state, self._new, defaults, self._drops)
         # The code has the retired fields too, which the rows keep until a sweep deletes them.
-        self._differences = [
-            Difference(wide, self._new.code, self._new.history.former_tags)
-            for wide in ([self._old.stored] if is_typed(old) else [self._old.stored, None])
-        ]
+        self._difference = Difference(
+            self._old.stored, self._new.code, self._new.history.former_tags
+        )
         self._checked = Rows()
         self._error: Exception | None = None
         self.done = self.total = 0
@@ -171,7 +168,7 @@ class RowCheck:
     def _stale_headers(self, rows: Rows) -> StaleHeaders:
         layouts = layouts_in(rows, self._workspace.classes)
         old, unrecorded = self.records[0], unrecorded_fields(self._new)
-        is_exact = is_typed(old) and read_record(old).schema is not None
+        is_exact = read_record(old).schema is not None
         return StaleHeaders(self._old, layouts, self._drops, unrecorded, is_exact=is_exact)
 
     def _large(self, rows: Rows) -> Iterator[str]:
@@ -180,12 +177,12 @@ class RowCheck:
         for name, attribute in self._new.stored.attributes.items():
             if attribute.index is None and needs_slices(rows, name):
                 head = rows.heads[name]
-                if not any(each.find(name, head, None, header_of) for each in self._differences):
+                if not self._difference.find(name, head, None, header_of):
                     yield name
 
     def _is_concerned(self, name: str, rows: Rows, stale: StaleHeaders) -> bool:
         has_stale_keys = stale.has_new_retirement and rows.collections[name].has_encoded_keys
-        is_narrower = any(each.concerns(name, rows) for each in self._differences)
+        is_narrower = self._difference.concerns(name, rows)
         return is_narrower or has_stale_keys or stale.may_be_urgent
 
     def _can_stay(
@@ -199,7 +196,6 @@ class RowCheck:
             except CodecError as error:
                 row = describe_row(access, name, where, place)
                 raise misfit_error(row, "holds a value or an earlier default") from error
-        for difference in self._differences:
-            if misfit := difference.find(name, head, (key, cell), access.header):
-                raise misfit_error(describe_row(access, name, where, place), f"holds {misfit.text}")
+        if misfit := self._difference.find(name, head, (key, cell), access.header):
+            raise misfit_error(describe_row(access, name, where, place), f"holds {misfit.text}")
         return not is_urgent

@@ -101,7 +101,6 @@ from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.recorded import is_typed
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -247,8 +246,6 @@ class Runner:
         assert transaction.context is not None
         version, now_ms = transaction.context.version, transaction.context.time_ms
         call = self.encode_deferred(backfill, version, "start")
-        if self.is_replica and version <= self.record.version and not is_typed(self.record):
-            raise AdditionNotInForce.of("it starts a backfill")
         sequel = b"" if then is None else self.encode_deferred(then, version, "schedule")
         sweep = new_backfill(self.definition, transaction, call, sequel)
         transaction.timers_to_change(check_key(key)).start(key, call, now_ms, 0, sweep)

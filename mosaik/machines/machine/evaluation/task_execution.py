@@ -10,8 +10,6 @@ from functools import partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from mosaik._util.spans import active_context
 from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
 from mosaik.errors import Rejected
@@ -91,11 +89,15 @@ class Execution:
         if self._raised is not None:
             site = ErrorSite(site.node, None, self._raised.frames)
             error.__cause__ = site.as_cause()
-        outcome = FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
-        if not TaskStore(self._runner.rows).is_converted:
-            return outcome
-        is_in_doubt = isinstance(error, TimeoutError | ChildProcessError)
-        return replace(outcome, is_in_doubt=is_in_doubt, has_returned=has_returned)
+        return FailRun(
+            self.task.id,
+            self.task.runs,
+            describe_error(error),
+            retry_ms,
+            site,
+            is_in_doubt=isinstance(error, TimeoutError | ChildProcessError),
+            has_returned=has_returned,
+        )
 
     def _retry_ms(self, error: BaseException) -> int | None:
         task, options = self.task, self.method.options

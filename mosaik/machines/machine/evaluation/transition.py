@@ -63,13 +63,8 @@ class Transition:
         self._check = check
         self._workspace = Workspace(state, old, defaults)
 
-    def finish(
-        self, new: RowSchema, drops: int, row_check: RowCheck | None, *, checks_all: bool
-    ) -> list[str]:
-        """Make all changes, and name the attributes whose retired fields a sweep must delete.
-
-        With `checks_all`, even a value that `old` does not allow is an obstacle.
-        """
+    def finish(self, new: RowSchema, drops: int, row_check: RowCheck | None) -> list[str]:
+        """Make all changes, and name the attributes whose retired fields a sweep must delete."""
         old, former = self._old, new.history.former_tags
         self._workspace = Workspace(self._state, new, self._defaults, drops)
         for name in replaced_defaults(old, self._defaults) & new.stored.attributes.keys():
@@ -81,11 +76,10 @@ class Transition:
         readable = Difference(old.stored, new.code, former)
         stale = self._stale_headers(drops, unrecorded_fields(new))
         self._rewrite(self._state.attributes.keys() - done, stale, readable)
-        for wide in (old.stored, None) if checks_all else (old.stored,):
-            difference = Difference(wide, new.stored, former)
-            for name in new.stored.attributes:
-                if name not in done:
-                    self._require_fit(name, difference)
+        difference = Difference(old.stored, new.stored, former)
+        for name in new.stored.attributes:
+            if name not in done:
+                self._require_fit(name, difference)
         return to_sweep
 
     def retire(self, workspace: Workspace, version: int) -> None:

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Final
 
 from mosaik._util.loops import run_in_thread
-from mosaik.errors import ConfigError, VersionNotInForce
+from mosaik.errors import ConfigError
 from mosaik.groups.runtime.machine.task_reports import (
     TaskCounts,
     TaskFilter,
@@ -112,7 +112,7 @@ class AppliedTasks:
             overdue_seconds=0.0 if overdue is None else (self._now_ms - overdue.due_ms) / 1000,
             size=store.size,
             max_size=MAX_SCHEDULED_BYTES,
-            functions=tuple(self._functions(upcoming)) if store.is_converted else (),
+            functions=tuple(self._functions(upcoming)),
         )
         return TaskHealth(
             counts,
@@ -158,11 +158,6 @@ class AppliedTasks:
     def pause(self, function: str, *, is_paused: bool) -> list[object]:
         if function not in self._paused and not self._store.count_waiting(function):
             self._require_declared(function)
-        if is_paused and not self._store.is_converted:
-            raise VersionNotInForce(
-                "a pause needs mosaik 0.12 and this task on every member, and then `mosaik upgrade` if "
-                "auto_upgrade is off. Until then, safe mode holds all tasks"
-            )
         return [] if is_paused == (function in self._paused) else [PauseTasks(function, is_paused)]
 
     def _require_declared(self, function: str) -> None:

@@ -17,23 +17,16 @@ from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
-from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
-from mosaik.machines.machine.replication.default_edits import (
-    default_flaw,
-    edited_defaults,
-    edited_fingerprints,
-    require_large_defaults,
-)
+from mosaik.machines.machine.replication.default_edits import default_flaw, edited_defaults
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.machines.machine.sweeps.store import SweepKind, sweeps_in
-from mosaik.machines.machine.tasks.cron import Cron
-from mosaik.primitives.machine_record import MachineRecord, with_protocol
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
@@ -47,18 +40,9 @@ from mosaik.schema.change import (
 )
 from mosaik.schema.compare import compare
 from mosaik.schema.contents import Recorded
-from mosaik.schema.flat import refuse_lost_class
-from mosaik.schema.recorded import (
-    has_rows,
-    is_pinned,
-    is_typed,
-    read_record,
-    structure_of,
-    with_contents,
-)
+from mosaik.schema.recorded import read_record, structure_of, with_contents
 from mosaik.schema.verdicts import judge
 
-_CONVERSION: Final = "the schema format of mosaik 0.12, which 0.11 cannot read"
 _MALFORMED: Final = (
     AttributeError,
     DecodeError,
@@ -101,7 +85,9 @@ class RowsCode(MachineCode):
         return recording.successor(self._definition, structure, previous, marks)
 
     def amended(self, record: MachineRecord) -> MachineRecord:
-        return self._amended(record, marks_in(self._runner.rows)) if is_pinned(record) else record
+        if not record.is_of_machine:
+            return record
+        return self._amended(record, marks_in(self._runner.rows))
 
     def has_changes(self, record: MachineRecord) -> bool:
         if record.version != self.version:
@@ -110,28 +96,23 @@ class RowsCode(MachineCode):
 
     @cached_property
     def declaration(self) -> MachineRecord:  # pyright: ignore[reportIncompatibleMethodOverride]
-        return with_protocol(self.successor(None, self.version), SUPPORTED.highest)
+        return replace(self.successor(None, self.version), protocol=SUPPORTED.highest)
 
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema of commands or of rows that this code can supply."""
-        if is_pinned(record) and not is_typed(record):
-            return False  # That would end the way back to mosaik 0.11, so it waits as an addition does.
         if not self.describes(record):
             return super().can_complete(record)
         return record.version == self.version and read_record(record).schema is None
 
-    def is_unpinned(self, record: MachineRecord) -> bool:
-        return self._is_of_rows(record) and bool(record.schema) and not is_pinned(record)
-
-    def _is_of_rows(self, record: MachineRecord) -> bool:
-        # After a rebind, the record has another signature.
-        return self.describes(record) or has_rows(record)
-
     def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         self.require_version(record.version, where)
-        if self.is_unpinned(record):
-            return unpinned_error(where)
-        if not self._is_of_rows(record) or record == self.declaration:
+        if self.describes(record) and not record.is_of_machine:
+            return GroupMismatch(
+                f"a plain StateMachine has recorded the schema {where}, but {self._name} is a Machine "
+                "with the same signature. Start the node with the earlier class, or give the Machine "
+                "another name and copy the data with queries and commands"
+            )
+        if not record.is_of_machine or record == self.declaration:
             return None
         if not (refusals := describe_refusals(self.compare(record))):
             return None
@@ -161,23 +142,12 @@ class RowsCode(MachineCode):
 
     def _compare_state(self, record: MachineRecord) -> list[SchemaChange]:
         state, own, version = self._definition.state, self._definition.state_schema, record.version
-        schema, recorded = self._definition.row_schema(record), read_record(record, own)
+        schema, recorded = self._definition.row_schema(record), read_record(record)
         old = schema.stored if recorded.schema is None else recorded.schema.without_retired()
         flaw = partial(default_flaw, state, schema)
         differences = compare(self._name, old, own, recorded.history, version)
-        changes = [refuse_lost_class(each) or judge(each, version, flaw) for each in differences]
-        if not is_typed(record):
-            changes += [self._conversion(), *edited_fingerprints(state, schema, record)]
+        changes = [judge(each, version, flaw) for each in differences]
         return [*changes, *edited_defaults(state, schema)]
-
-    def _conversion(self) -> SchemaChange:
-        """Return the conversion, with the options of tasks that have no effect before it."""
-        tasks = self._definition.tasks
-        by_calendar = [name for name, it in tasks.items() if isinstance(it.options.period, Cron)]
-        waiting = [f"cron of task {name}" for name in by_calendar]
-        waiting += [f"on_failure of task {name}" for name in self._definition.failure_handlers]
-        advice = f"These have no effect without it: {', '.join(waiting)}" if waiting else ""
-        return addition(_CONVERSION)._replace(advice=advice)
 
     def _compare_commands(
         self, recorded: dict[str, str], version: int, in_force: int
@@ -204,7 +174,6 @@ class RowsCode(MachineCode):
             raise GroupMismatch(refusal)
         if refusal := describe_lost_mark(self._definition, record, self.stored_names()):
             raise GroupMismatch(refusal)
-        require_large_defaults(state, record, self._runner.rows)
         declared = {each.method.name for each in self._definition.commands.values()}
         lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
         if (timer := find_timer_of(self._runner.rows, lacking)) is not None:
@@ -219,6 +188,5 @@ class RowsCode(MachineCode):
         self._runner.enforce(self._own_part(record))
 
     def _own_part(self, record: MachineRecord) -> MachineRecord:
-        """Return an empty record in place of one of another machine that binds nothing."""
-        is_binding = self.describes(record) or is_pinned(record)
-        return record if is_binding else MachineRecord(record.version)
+        """Return an empty record in place of that of a plain `StateMachine`, which a rebind may leave."""
+        return record if record.is_of_machine else MachineRecord(record.version)

@@ -42,7 +42,7 @@ from mosaik.schema.calls.retired import deleted_items, recorded_calls
 from mosaik.schema.calls.tree import Pairs, tree_of
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import StateSchema
-from mosaik.schema.recorded import is_typed, read_record, structure_of, with_contents, with_defaults
+from mosaik.schema.recorded import read_record, structure_of, with_contents, with_defaults
 from mosaik.schema.renames import renamed_keys
 
 K = TypeVar("K", str, tuple[str, str])
@@ -132,8 +132,6 @@ def _without_unused(
 ) -> RowSchema:
     """Return a record's schema without the defaults that are not in force and have no mark."""
     schema, calls = definition.row_schema(record), recorded_calls(record)
-    if not is_typed(record):  # A leader of mosaik 0.11 sets no marks.
-        return schema
     defaults, parts = schema.defaults, _parts_of(schema.stored)
     parts |= {("", name) for name in defaults.attributes if attribute_mark(name) in marks}
     for tag, fields in defaults.fields.items():

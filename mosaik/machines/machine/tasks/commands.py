@@ -113,10 +113,10 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
             lifecycle.fail(store, task, error, site, retry_ms, now_ms)
 
 
-class FailRun(TaskCommand, frozen=True, tag="@fail_task", omit_defaults=True):
+class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
     """A run has raised or timed out. See `lifecycle.fail` for `retry_ms`.
 
-    The flags need converted rows. `has_returned` says that the work is done, but its result is no command.
+    `has_returned` says that the work is done, but its result is no command.
     """
 
     id: str
@@ -199,7 +199,7 @@ class PauseTasks(TaskCommand, frozen=True, tag="@pause_tasks"):
     is_paused: bool
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
-        if not store.is_converted or self.is_paused == (self.function in store.paused()):
+        if self.is_paused == (self.function in store.paused()):
             return 0
         if self.is_paused:
             store.pause(self.function, Pause.OPERATOR)

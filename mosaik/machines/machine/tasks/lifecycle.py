@@ -129,7 +129,7 @@ def _cancel_all(store: TaskStore, tasks: list[TaskState]) -> None:
 
 
 def _mark_replaced(store: TaskStore, request: Enqueue) -> None:
-    if request.key is not None and store.is_converted:
+    if request.key is not None:
         for task in store.with_key(request.name, request.key, started=True):
             store.update(task, is_replaced=True)
 
@@ -173,7 +173,7 @@ def next_start(
     if suspect is None and suspects:
         suspect = suspects[0]
         starts.append((suspect.due_ms + (_DRAIN_MS if store.count_running() else 0), suspect))
-    elif store.is_converted:
+    else:
         starts += [(it.due_ms + _patience_ms(it), it) for it in suspects]
     if (task := next(startable(suspect=False), None)) is not None:
         start_ms = task.due_ms
@@ -274,7 +274,7 @@ def _give_up(
     lost_runs: int,
 ) -> None:
     """Set a task aside, unless it keeps no command, and its next period or a later task replaces it."""
-    if store.is_converted and not task.has_returned:
+    if not task.has_returned:
         error += _IN_DOUBT if task.is_in_doubt else ""
         failed = msgspec.structs.replace(task, error=error)
         store.final_failure = FinalFailure(failed, store.call_of(task))
@@ -284,9 +284,7 @@ def _give_up(
         task = store.update(task, every_ms=0, cron=None)
         if store.size > MAX_SCHEDULED_BYTES // 2:  # The rest is for the tasks of commands.
             store.pause(task.name, Pause.FULL)
-    # Before the conversion, no pause can keep the next period from killing further leaders.
-    goes_on = task.period and (store.is_converted or not lost_runs)
-    if goes_on or (task.is_replaced and not task.has_returned):
+    if task.period or (task.is_replaced and not task.has_returned):
         finish(store, task, now_ms, error, site)
         return
     store.update(
@@ -303,7 +301,7 @@ def _give_up(
 
 def keep_command(store: TaskStore, task: TaskState, command: bytes) -> TaskState:
     """Store a returned command that could not be applied, so that the function is not called again."""
-    if task.has_returned or not store.is_converted:
+    if task.has_returned:
         return task
     if store.size > 2 * MAX_SCHEDULED_BYTES:
         store.pause(task.name, Pause.FULL)
@@ -313,7 +311,7 @@ def keep_command(store: TaskStore, task: TaskState, command: bytes) -> TaskState
 def interrupt(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) -> None:
     """End a run whose leader is gone."""
     lost_runs = task.lost_runs + is_lost
-    task = msgspec.structs.replace(task, is_in_doubt=store.is_converted)
+    task = msgspec.structs.replace(task, is_in_doubt=True)
     if task.phase is Phase.CANCELLING:
         finish(store, task, now_ms)
     elif lost_runs < SUSPECT_RUNS:
@@ -325,13 +323,12 @@ def interrupt(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) 
     else:
         error = _LOST.format(lost_runs)
         _give_up(store, task, now_ms, error, None, failures=task.failures, lost_runs=lost_runs)
-        if store.is_converted:
-            store.pause(task.name, Pause.CRASHES)
+        store.pause(task.name, Pause.CRASHES)
 
 
 def note_company(store: TaskStore) -> None:
     """Before runs are interrupted, record that another function has run beside a lone suspect."""
-    suspect = store.running_suspect() if store.is_converted else None
+    suspect = store.running_suspect()
     if suspect is not None and store.count_running() > store.count_running(suspect.name):
         store.update(suspect, has_company=True)
 
@@ -374,8 +371,6 @@ def changed_periods(
     """
     stored = {task.name: task.period for task in store.periodic()}
     wanted = {name: periods.get(name, 0) for name in (*stored, *periods)}
-    if not store.is_converted:
-        wanted = {name: it for name, it in wanted.items() if not isinstance(it, Cron)}
     return {name: it for name, it in wanted.items() if it is not None and it != stored.get(name, 0)}
 
 

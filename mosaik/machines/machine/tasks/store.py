@@ -4,13 +4,12 @@ Three collections hold them. One has the state of each task in the order of enqu
 One has the encoded calls, so that a change of state does not log the arguments again. The third is an index,
 whose places are a function of the states; see `_index_rows`.
 
-mosaik 0.12 has extended the format by the fields of `TaskState` from `cron` on, three parts of the index, and
-collections for kept commands and paused functions. A leader of 0.11 would maintain none of that. So nothing
-uses it before `TaskStore.convert`, which comes with the first record that 0.11 refuses.
+Two more hold the commands that tasks have returned and that wait for a retry, and the paused functions. Each
+collection is defined when it gets its first row.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
@@ -38,7 +37,6 @@ STATES: Final = "@tasks"
 CALLS: Final = "@task_calls"
 _INDEX: Final = "@task_index"
 _HELD: Final = "@tasks_held"
-_FORMAT: Final = "@task_format"
 _COMMANDS: Final = "@task_commands"
 _PAUSED: Final = "@tasks_paused"
 #: What a task counts for besides its cells.
@@ -168,7 +166,7 @@ def _text(text: str) -> bytes:
     return text.encode() + _END_OF_TEXT
 
 
-def _index_rows(task: TaskState | None, *, is_converted: bool) -> dict[bytes, int]:
+def _index_rows(task: TaskState | None) -> dict[bytes, int]:
     """Return a task's places in the index, with the values there. Their key is its id."""
     if task is None:
         return {}
@@ -181,9 +179,9 @@ def _index_rows(task: TaskState | None, *, is_converted: bool) -> dict[bytes, in
         prefixes[_RUNNING + name] = task.runs if task.phase is Phase.RUNNING else -task.runs
         if task.is_suspect:
             prefixes[_SUSPECT_RUNNING] = 0
-    elif is_converted and task.phase is Phase.BLOCKED:
+    elif task.phase is Phase.BLOCKED:
         prefixes[_NAME_BLOCKED + name] = 0
-    elif is_converted:
+    else:
         key = b"\0" if task.key is None else b"\1" + _text(task.key)
         prefixes[_NAME_FAILED + name + key] = 0
     if task.phase is Phase.FAILED:
@@ -238,11 +236,6 @@ class TaskStore:
     @property
     def is_held(self) -> bool:
         return _HELD in self._rows.heads
-
-    @property
-    def is_converted(self) -> bool:
-        """True if the format of mosaik 0.12 may be used."""
-        return _FORMAT in self._rows.heads
 
     def paused(self) -> dict[str, Pause]:
         """Return the paused functions by name."""
@@ -355,22 +348,7 @@ class TaskStore:
 
     # -- writes -------------------------------------------------------------------------------------
 
-    def convert(self, check: Callable[[], None]) -> None:
-        """Go over to the format of mosaik 0.12. `check` is called for each task, and may raise."""
-        self._change_head((DEFINE, _FORMAT, VALUE, 2), (DROP, _FORMAT))
-        for name in _COMMANDS, _PAUSED:
-            self._change_head((DEFINE, name, SORTED, None), (DROP, name))
-        for task in self.all():  # Only the index changes.
-            check()
-            if task.phase in (Phase.BLOCKED, Phase.FAILED):
-                old = _index_rows(task, is_converted=False)
-                for place, value in _index_rows(task, is_converted=True).items() - old.items():
-                    self._put(_INDEX, place, task.id, value)
-
     def add(self, task: TaskState, call: bytes) -> None:
-        if not has_had_tasks(self._rows):
-            for name, kind in (STATES, INDEXED), (CALLS, SORTED), (_INDEX, SORTED):
-                self._change_head((DEFINE, name, kind, None), (DROP, name))
         self._put(CALLS, task.place, None, call)
         self._put(STATES, task.place, task.id, _encode(task))
         self._reindex(task.id, None, task)
@@ -416,8 +394,8 @@ class TaskStore:
         return changes
 
     def _reindex(self, id: str, old: TaskState | None, new: TaskState | None) -> None:
-        before = _index_rows(old, is_converted=self.is_converted)
-        after = _index_rows(new, is_converted=self.is_converted)
+        before = _index_rows(old)
+        after = _index_rows(new)
         for place in before:
             if place not in after:
                 self._delete(_INDEX, place)
@@ -431,6 +409,9 @@ class TaskStore:
         self._reversals.append(reversal)
 
     def _put(self, name: str, place: int | bytes, key: str | None, value: int | bytes) -> None:
+        if name not in self._rows.heads:
+            kind = INDEXED if name == STATES else SORTED
+            self._change_head((DEFINE, name, kind, None), (DROP, name))
         old = self._rows.collections[name].put(place, key, value)
         self.changes.append((PUT, name, place, key, value))
         self._reversals.append((DELETE, name, place) if old is None else (PUT, name, place, *old))

@@ -33,7 +33,7 @@ from tests.planting import Change, edits, returns, skips
 class Log:
     """A leader's draft and the applied state, which must stay equal."""
 
-    def __init__(self, machine: type[Office] = Office, *, is_converted: bool = True) -> None:
+    def __init__(self, machine: type[Office] = Office) -> None:
         self.machine = machine()
         runner = runner_of(self.machine)
         assert runner is not None
@@ -42,12 +42,6 @@ class Log:
         self.time_ms = 0
         self.draft = runner.fork()
         runner.join(self._context, Budget)
-        if is_converted:
-            self.convert()
-
-    def convert(self) -> None:
-        for rows in self.draft.rows, self.runner.rows:
-            TaskStore(rows).convert(Budget().check)
 
     def _context(self) -> ApplyContext:
         return ApplyContext(Cursor(self.term, 1), self.time_ms, bytes(32))
@@ -333,15 +327,11 @@ def take_random_step(log: Log, rng: random.Random, label: str) -> None:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(10))
 def test_index_and_queues_match_the_states_after_random_steps(seed: int) -> None:
-    log, rng = Log(is_converted=False), random.Random(seed)
+    log, rng = Log(), random.Random(seed)
     log.elect(tick=5000)
     for step in range(300):
-        if step == 100:
-            log.convert()
         take_random_step(log, rng, str(step))
         store, rebuilt = TaskStore(log.runner.rows), Rows()
-        if step >= 100:
-            TaskStore(rebuilt).convert(Budget().check)
         queues: set[str | None] = set()
         for task in store.all():
             TaskStore(rebuilt).add(task, store.call_of(task))

@@ -18,9 +18,6 @@ The group's `protocol` version is recorded by the same entries, under the same r
 `Machine` that need no version. Those have no order, so all members must declare the same; see `Rollout`.
 Only the defaults that `MachineCode.amended` adds need no other member.
 
-**Members of mosaik 0.11** get the same declaration as any other. It never equals theirs, so no leader of
-either release changes the schema while both are present. Replacing their record is a change like any other.
-
 **Obstacles.** A record of a `Machine` may have to wait for work on its rows. Commands go on meanwhile, as
 they do while a member is missing.
 
@@ -43,6 +40,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from mosaik.consensus import View
 from mosaik.encoding.codec import Codec
 from mosaik.errors import (
@@ -55,7 +54,6 @@ from mosaik.errors import (
 )
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
-from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Obstacle, Upgrade
@@ -65,11 +63,11 @@ from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, with_protocol
+from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.schema.calls.tags import unknown_tags
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
-from mosaik.schema.recorded import is_typed, read_record, structure_of
+from mosaik.schema.recorded import read_record, structure_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 from mosaik.storage.page_file import UnreadablePage
@@ -225,7 +223,7 @@ class Activation:
         protocol = self.protocol.common_to(bonds)
         declared = [bond.declaration for bond in bonds if bond.declaration is not None]
         if (choice := (version, protocol, declared)) != self._initial[0]:
-            record = with_protocol(self._first_record(version, declared), protocol)
+            record = replace(self._first_record(version, declared), protocol=protocol)
             self._initial = choice, machine_record_codec.encode(record)
         return self._initial[1]
 
@@ -237,8 +235,6 @@ class Activation:
         if version == code.version and all(each == code.declaration for each in declared):
             return code.declaration
         candidates = [each for each in (code.declaration, *declared) if each.version == version]
-        # A member of mosaik 0.11 can serve only a record of that release.
-        candidates = [each for each in candidates if not is_typed(each)] or candidates
         if not candidates:
             return code.successor(None, version)
         # If none fits, this node stops. Its own record of that version would not limit what it stores.
@@ -441,24 +437,19 @@ class Activation:
         is_settled = is_complete and is_newest and self.protocol.is_newest
         if is_settled or len(bonded) < len(members):
             return code.amended(record)
-        rollout, protocol = self.rollout(view), self.protocol.to_record()
+        rollout = self.rollout(view)
         self._log_conflict(rollout.describe_conflict())
         is_wanted = is_requested or (not self.failure and all(it.auto_upgrade for it in bonded))
         version = (
             max(record.version, min(it.version for it in bonded)) if is_wanted else record.version
         )
         adds = is_wanted and code.has_changes(record)
-        may_write = code.declaration is None or protocol >= PROTOCOL_0_12
-        if (
-            may_write
-            and rollout.is_unanimous
-            and (version > record.version or adds or not is_complete)
-        ):
+        if rollout.is_unanimous and (version > record.version or adds or not is_complete):
             record = code.successor(record, version)
         else:
             # Code of a later version could not rebuild all that the record in force holds.
             record = code.amended(record)
-        return with_protocol(record, protocol)
+        return replace(record, protocol=self.protocol.to_record())
 
     def _log_conflict(self, conflict: str) -> None:
         if conflict and conflict != self._logged_conflict:

@@ -3,6 +3,8 @@
 from contextlib import suppress
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.errors import (
     ApplyError,
     CodecError,
@@ -20,7 +22,6 @@ from mosaik.primitives.machine_record import (
     describe_difference,
     machine_record_codec,
     machine_record_of,
-    with_protocol,
 )
 from mosaik.schema.change import SchemaChange, addition, needs_mark
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -46,7 +47,7 @@ class MachineCode:
         ]
         for version in versions:
             try:
-                record = with_protocol(self.record(version), SUPPORTED.highest)
+                record = replace(self.record(version), protocol=SUPPORTED.highest)
                 machine_record_codec.decode(machine_record_codec.encode(record))
             except CodecError as error:
                 raise ConfigError(
@@ -82,10 +83,6 @@ class MachineCode:
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema that this code can supply."""
         return not self.describes(record) and bool(self.schemas[record.version - 1])
-
-    def is_unpinned(self, record: MachineRecord) -> bool:
-        """Return True for a record of a `Machine` that does not fix its defaults; see `unpinned`."""
-        return False
 
     def require_version(self, version: int, where: str) -> None:
         """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""

@@ -7,7 +7,7 @@ from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.change import Verdict
-from mosaik.schema.recorded import is_typed, structure_of
+from mosaik.schema.recorded import structure_of
 
 _MAX_NAMED: Final = 3
 
@@ -45,8 +45,7 @@ class Rollout:
 
     def describe_conflict(self) -> str:
         """Describe a difference that is more than a rollout in progress, or return ""."""
-        typed = {structure_of(each) for each in self._declared.values() if is_typed(each)}
-        if len(typed - {structure_of(self._record)}) > 1:
+        if len({*self._structures.values()} - {structure_of(self._record)}) > 1:
             return self._describe_differences()
         return ""
 
@@ -68,8 +67,6 @@ class Rollout:
         """Say how members that declare one schema differ from this node."""
         declared = self._declared[peers[0]]
         s = "s" if len(peers) == 1 else ""
-        if not is_typed(declared):
-            return f"{_names(peers)} run{s} mosaik 0.11"
         if declared.version != self._code.version:
             return f"{_names(peers)} run{s} version {declared.version}"
         changes = self._code.compare(declared)
