@@ -11,12 +11,11 @@ Importing this package imports no web framework.
 from mosaik.web.events import server_sent_events
 from mosaik.web.handle import GroupHandle
 from mosaik.web.handlers import DjangoErrorMiddleware, error_handler
-from mosaik.web.member import EmbeddedMember, Member
+from mosaik.web.member import Member
 from mosaik.web.statuses import HttpError, http_error
 
 __all__ = [
     "DjangoErrorMiddleware",
-    "EmbeddedMember",
     "GroupHandle",
     "HttpError",
     "Member",

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import warnings
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
@@ -94,18 +93,6 @@ class Member(Generic[C, Q, R]):
             network.join(machine=self._machine()) as self._group,
         ):
             yield
-
-
-class EmbeddedMember(Member[C, Q, R]):
-    """The deprecated name of `Member`."""
-
-    def __init__(
-        self,
-        machine: Callable[[], StateMachine[C, Q, R]],
-        config: str | os.PathLike[str] | None = None,
-    ) -> None:
-        warnings.warn("EmbeddedMember is now mosaik.web.Member", DeprecationWarning, stacklevel=2)
-        super().__init__(machine, config)
 
 
 def _is_in_use(group: object) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import CommandFailed, ConfigError, GroupKey, Machine, command
 from mosaik.testing import MemoryGroup
-from mosaik.web import EmbeddedMember, Member, error_handler
+from mosaik.web import Member, error_handler
 from tests.docs.pages import ROOT
 
 
@@ -24,13 +24,6 @@ class Buggy(Machine, name="buggy"):
 def test_group_before_the_lifespan_names_the_remedy() -> None:
     with pytest.raises(ConfigError, match="lifespan=member"):
         _ = Member(Buggy).group
-
-
-def test_embedded_member_is_a_deprecated_name() -> None:
-    with pytest.deprecated_call(match="mosaik.web.Member"):
-        member = EmbeddedMember(Buggy)
-    with pytest.raises(ConfigError, match="lifespan=member"):
-        _ = member.group
 
 
 @pytest.mark.real_time
