@@ -44,7 +44,7 @@ class _Mosaik:
         return count
 
     async def is_idle(self) -> bool:
-        return not await self.operator.tasks(limit=1)
+        return not await self.operator.tasks.list(limit=1)
 
     async def pids(self) -> list[int]:
         return [os.getpid(), *(node.process.pid for node in self.cluster)]

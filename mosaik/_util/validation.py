@@ -1,4 +1,4 @@
-"""Validation of settings: durations, node names, and suggestions for misspelled names."""
+"""Validation of settings: durations, node names, keys, and suggestions for misspelled names."""
 
 import math
 import re
@@ -15,6 +15,7 @@ Seconds = float | timedelta
 #: The length and the characters of a node's name. Other nodes print it, so it must be harmless.
 MAX_NAME: Final = 64
 NAME_CHARACTERS: Final = "A-Za-z0-9._@/-"
+_MAX_KEY: Final = 1024
 
 
 def check_node_name(name: object) -> str:
@@ -31,6 +32,13 @@ def check_name(what: str, name: object) -> str:
     raise ConfigError(
         f"{what} is {name!r:.100}; use 1 to {MAX_NAME} of the characters {NAME_CHARACTERS}"
     )
+
+
+def check_key(key: object, what: str = "key") -> str:
+    """Return a valid key of a timer or a task, or the name of a queue, or raise `ConfigError`."""
+    if not isinstance(key, str) or len(key) > _MAX_KEY:
+        raise ConfigError(f"{what} must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
+    return str.__str__(key)  # A subclass of str may not survive a snapshot.
 
 
 def seconds(name: str, value: object, *, least: float = 0.0, most: float = 10**7) -> float:

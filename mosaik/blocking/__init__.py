@@ -32,7 +32,7 @@ from mosaik.blocking.collections import (
     VecReader,
 )
 from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease, Watch, watch
-from mosaik.blocking.group import Group, When
+from mosaik.blocking.group import Group, Tasks, Timers, When
 from mosaik.blocking.network import Network
 from mosaik.blocking.streams import Consumer, Producer
 from mosaik.blocking.tasks import TaskRun
@@ -61,6 +61,8 @@ __all__ = [
     "Set",
     "SetReader",
     "TaskRun",
+    "Tasks",
+    "Timers",
     "Vec",
     "VecReader",
     "Watch",

@@ -1,4 +1,4 @@
-"""The blocking forms of `mosaik.Group` and its conditions."""
+"""The blocking forms of `mosaik.Group`, its conditions, its tasks and its timers."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Any, Generic, TypeVar, overload
 from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits
 from mosaik.blocking.limits import Failure, query_failure, write_failure
 from mosaik.groups import group as aio
+from mosaik.groups import tasks as aio_tasks
+from mosaik.groups import timers as aio_timers
 from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Consistency, QueryResultAt
@@ -15,6 +17,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index
 from mosaik.state_machine.protocol.calls import Returning
 
+A_co = TypeVar("A_co", covariant=True)
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
@@ -63,6 +66,36 @@ class When(Handle[aio_when.When]):
         return LogWatcher(read(self, aio_when.When.log), timeout=self._timeout)
 
 
+class _GroupPart(Handle[A_co]):
+    """A handle whose requests have the timeouts of its group."""
+
+    def __init__(self, wrapped: A_co, group: Group[Any, Any, Any]) -> None:
+        super().__init__(wrapped)
+        self._group = group
+
+    def _request_timeout(self, failure: Failure) -> float | None:
+        return self._group._request_timeout(failure)  # pyright: ignore[reportPrivateUsage]
+
+
+class Tasks(_GroupPart[aio_tasks.Tasks]):
+    """The tasks of a `Machine`, with the methods of `mosaik.groups.Tasks`. `Group.tasks` returns it."""
+
+    list = waits(aio_tasks.Tasks.list, query_failure)
+    cancel = waits(aio_tasks.Tasks.cancel, write_failure, is_open_ended=True)
+    retry = waits(aio_tasks.Tasks.retry, write_failure, is_open_ended=True)
+    pause = waits(aio_tasks.Tasks.pause, write_failure)
+    resume = waits(aio_tasks.Tasks.resume, write_failure)
+    release = waits(aio_tasks.Tasks.release, write_failure)
+
+
+class Timers(_GroupPart[aio_timers.Timers]):
+    """The timers of a `Machine`, with the methods of `mosaik.groups.Timers`. `Group.timers` returns it."""
+
+    list = waits(aio_timers.Timers.list, query_failure)
+    cancel = waits(aio_timers.Timers.cancel, write_failure)
+    retry = waits(aio_timers.Timers.retry, write_failure)
+
+
 class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     """A group that runs in this process. It has the methods and errors of `mosaik.Group`.
 
@@ -91,22 +124,6 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     snapshot = waits(aio.Group[C, Q, R].snapshot)
     backup = waits(aio.Group[C, Q, R].backup)
     upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure, is_open_ended=True)
-    timers = waits(aio.Group[C, Q, R].timers, query_failure)
-    retry_timer = waits(aio.Group[C, Q, R].retry_timer, write_failure)
-    cancel_timer = waits(aio.Group[C, Q, R].cancel_timer, write_failure)
-    tasks = waits(aio.Group[C, Q, R].tasks, query_failure)
-    retry_task = waits(aio.Group[C, Q, R].retry_task, write_failure)
-    retry_failed_tasks = waits(
-        aio.Group[C, Q, R].retry_failed_tasks, write_failure, is_open_ended=True
-    )
-    cancel_task = waits(aio.Group[C, Q, R].cancel_task, write_failure)
-    cancel_failed_tasks = waits(
-        aio.Group[C, Q, R].cancel_failed_tasks, write_failure, is_open_ended=True
-    )
-    cancel_tasks = waits(aio.Group[C, Q, R].cancel_tasks, write_failure, is_open_ended=True)
-    pause_tasks = waits(aio.Group[C, Q, R].pause_tasks, write_failure)
-    resume_tasks = waits(aio.Group[C, Q, R].resume_tasks, write_failure)
-    release_tasks = waits(aio.Group[C, Q, R].release_tasks, write_failure)
     replace_key = waits(aio.Group[C, Q, R].replace_key, write_failure)
     finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation, write_failure)
     reconfigure = waits(aio.Group[C, Q, R].reconfigure, write_failure)
@@ -121,6 +138,16 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
             write_failure: EXECUTE_TIMEOUTS * settings.forward_timeout,
         }
         return timeouts.get(failure)
+
+    @property
+    def tasks(self) -> Tasks:
+        """The tasks of a `Machine`, as in ``group.tasks.list(state="failed")``."""
+        return Tasks(self._unwrap().tasks, self)
+
+    @property
+    def timers(self) -> Timers:
+        """The timers and backfills of a `Machine`, as in ``group.timers.cancel(key)``."""
+        return Timers(self._unwrap().timers, self)
 
     def when(self, *, timeout: float | None = None) -> When:
         """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""

@@ -66,13 +66,11 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
 from mosaik.groups.runtime.purge.progress import PurgeReport, follow_purge, unconfirmed_purge
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
-from mosaik.groups.runtime.tasks import check_filter, check_function, check_id
-from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
-from mosaik.machines.machine.declarations.schedule import check_key
+from mosaik.groups.tasks import Tasks
+from mosaik.groups.timers import Timers
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
@@ -304,7 +302,7 @@ class Operator:
             url: The store's URL, or the name of a backend. It may hold other groups already.
             data_dir: The node's data directory. It is created if necessary.
             new_cluster: Start a new cluster with this node as the only voter. Otherwise the node joins
-                the existing cluster as a new replica. A new cluster holds its tasks until `release_tasks`.
+                the existing cluster as a new replica. A new cluster holds its tasks until `Tasks.release`.
             until: With ``new_cluster``, the index of the last entry to keep, or a time with a time zone.
                 Revoked credentials and retired keys stay so.
             groups: With ``new_cluster``, the hex ids of the groups to which it applies, or prefixes of
@@ -438,79 +436,15 @@ class Operator:
         """
         return await self._change(operations.Upgrade(), int)
 
-    async def timers(self, limit: int = 20) -> list[TimerReport]:
-        """Return up to ``limit`` timers of a `Machine`, in firing order; see `Group.timers`."""
-        return await self._change(operations.ListTimers(check_limit(limit)), list[TimerReport])
+    @property
+    def tasks(self) -> Tasks:
+        """The tasks of a `Machine`, as in ``await operator.tasks.list(state="failed")``."""
+        return Tasks(self._change)
 
-    async def cancel_timer(self, key: str) -> bool:
-        """Remove a timer of a `Machine`, and return whether there was one; see `Group.cancel_timer`."""
-        return await self._change(operations.CancelTimer(check_key(key)), bool)
-
-    async def retry_timer(self, key: str) -> bool:
-        """Make a failed timer or backfill due, and return whether there was one; see `Group.retry_timer`."""
-        return await self._change(operations.RetryTimer(check_key(key)), bool)
-
-    async def tasks(
-        self,
-        limit: int = 20,
-        *,
-        failed: bool = False,
-        function: str | None = None,
-        state: str | None = None,
-        key: str | None = None,
-        id: str | None = None,
-        after: int | None = None,
-    ) -> list[TaskReport]:
-        """Return up to ``limit`` tasks of a `Machine` that match all arguments; see `Group.tasks`."""
-        wanted = check_filter(TaskFilter(function, state, key, id, after), failed=failed)
-        request: operations.Operation = operations.FindTasks(check_limit(limit), wanted)
-        if wanted in (TaskFilter(), TaskFilter(state="failed")):  # mosaik 0.11 serves these too.
-            request = operations.ListTasks(limit, wanted.state is not None)
-        return await self._change(request, list[TaskReport])
-
-    async def retry_task(self, id: str) -> bool:
-        """Retry a failed task, and return whether there was one; see `Group.retry_task`."""
-        return bool(await self._change(operations.RetryTasks(check_id(id)), int))
-
-    async def retry_failed_tasks(self, function: str | None = None) -> int:
-        """Retry failed tasks, and return their number; see `Group.retry_failed_tasks`."""
-        if function is not None:
-            return await self._change(operations.RetryFunction(check_function(function)), int)
-        return await self._change(operations.RetryTasks(None), int)
-
-    async def cancel_task(self, id: str) -> bool:
-        """Cancel a task, and return whether there was one; see `Group.cancel_task`."""
-        return bool(await self._change(operations.CancelTasks(check_id(id)), int))
-
-    async def cancel_failed_tasks(self, function: str | None = None) -> int:
-        """Cancel failed tasks, and return their number; see `Group.cancel_failed_tasks`."""
-        if function is not None:
-            return await self._change(
-                operations.CancelFunction(check_function(function), failed=True), int
-            )
-        return await self._change(operations.CancelTasks(None), int)
-
-    async def cancel_tasks(self, function: str) -> int:
-        """Cancel all tasks of a function, and return their number; see `Group.cancel_tasks`."""
-        return await self._change(
-            operations.CancelFunction(check_function(function), failed=False), int
-        )
-
-    async def pause_tasks(self, function: str) -> bool:
-        """Start no task of a function, and return whether that is new; see `Group.pause_tasks`."""
-        return await self._change(
-            operations.PauseFunction(check_function(function), is_paused=True), bool
-        )
-
-    async def resume_tasks(self, function: str) -> bool:
-        """End the pause of a function, and return whether it had one; see `Group.resume_tasks`."""
-        return await self._change(
-            operations.PauseFunction(check_function(function), is_paused=False), bool
-        )
-
-    async def release_tasks(self) -> bool:
-        """Let tasks run after a restore, and return whether they were held; see `Group.release_tasks`."""
-        return await self._change(operations.ReleaseTasks(), bool)
+    @property
+    def timers(self) -> Timers:
+        """The timers and backfills of a `Machine`, as in ``await operator.timers.cancel(key)``."""
+        return Timers(self._change)
 
     async def reconfigure(self, **changes: float) -> dict[str, int | float]:
         """Change settings on every member, and return all that are in force.
@@ -592,16 +526,7 @@ class Operator:
         """Send a request, wait for its result, and close the link."""
         try:
             contact.link.send(_encode(contact, operation))
-            is_read = isinstance(
-                operation,
-                operations.GetStatus
-                | operations.GetSchema
-                | operations.ListTimers
-                | operations.ListTasks
-                | operations.FindTasks
-                | operations.GetPurge,
-            )
-            reply = await self._receive(contact, is_change=not is_read)
+            reply = await self._receive(contact, is_change=not operation.is_read)
         finally:
             contact.link.close()
         try:

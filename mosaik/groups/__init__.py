@@ -11,7 +11,7 @@ async with network.groups().with_key(key).with_state_machine(Counter()).join() a
 ```
 
 `Groups` and the builder stages join a group. `Group` is the handle for commands, queries and
-membership changes. `When` waits for changes of state.
+membership changes. `When` waits for changes of state. `Tasks` and `Timers` administer those of a `Machine`.
 
 Internal packages lie below this API: `runtime` drives the consensus core, `bonds` holds the
 connections between members, and `clients` serves clients.
@@ -61,6 +61,8 @@ if TYPE_CHECKING:
         SnapshotReport,
         TransferReport,
     )
+    from mosaik.groups.tasks import Tasks
+    from mosaik.groups.timers import Timers
     from mosaik.groups.when import When
     from mosaik.tickets.validator import TicketValidator
 
@@ -104,8 +106,10 @@ __all__ = [
     "TaskCounts",
     "TaskFunctionReport",
     "TaskReport",
+    "Tasks",
     "TicketValidator",
     "TimerReport",
+    "Timers",
     "TransferReport",
     "When",
 ]
@@ -151,8 +155,10 @@ _HOMES = {
     "TaskCounts": "mosaik.groups.runtime.machine.task_reports",
     "TaskFunctionReport": "mosaik.groups.runtime.machine.task_reports",
     "TaskReport": "mosaik.groups.runtime.machine.task_reports",
+    "Tasks": "mosaik.groups.tasks",
     "TicketValidator": "mosaik.tickets.validator",
     "TimerReport": "mosaik.groups.runtime.timers",
+    "Timers": "mosaik.groups.timers",
     "TransferReport": "mosaik.groups.status",
     "When": "mosaik.groups.when",
 }

@@ -9,13 +9,14 @@ from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
+from typing import Any, Final, Generic, Self, TypeVar, Unpack, cast, overload
 
 from mosaik._util.loops import require_loop
 from mosaik._util.spans import has_span
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, Rejected
 from mosaik.groups.bonds.interface import Bonds
+from mosaik.groups.clients.operations import Operation
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.importing import ROW_TIMEOUT, Import
 from mosaik.groups.key import GroupKey
@@ -25,7 +26,6 @@ from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
 from mosaik.groups.runtime.machine.watchers import Part
 from mosaik.groups.runtime.purge.progress import (
     PurgeReport,
@@ -33,18 +33,9 @@ from mosaik.groups.runtime.purge.progress import (
     follow_purge,
     report_purge,
 )
-from mosaik.groups.runtime.tasks import (
-    cancel_tasks,
-    check_filter,
-    check_function,
-    check_id,
-    list_tasks,
-    pause_tasks,
-    release_tasks,
-    retry_tasks,
-)
-from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers, retry_timer
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
+from mosaik.groups.tasks import Tasks
+from mosaik.groups.timers import Timers
 from mosaik.groups.tracing import trace_call
 from mosaik.groups.when import When
 from mosaik.primitives.ids import Digest, PeerId
@@ -578,169 +569,22 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         return await upgrade(self._running)
 
-    async def timers(self, limit: int = 20) -> list[TimerReport]:
-        """Return the timers of a `Machine` that will fire next, in that order.
+    @property
+    def tasks(self) -> Tasks:
+        """The tasks of a `Machine`, as in ``await group.tasks.list(state="failed")``."""
+        return Tasks(self._perform)
 
-        Args:
-            limit: The most timers to return, up to 1,000.
+    @property
+    def timers(self) -> Timers:
+        """The timers and backfills of a `Machine`, as in ``await group.timers.cancel(key)``."""
+        return Timers(self._perform)
 
-        Raises:
-            ConfigError: The state machine is not a `Machine`, or the limit is invalid.
-            QueryOffline: No quorum confirmed the state within ``query_timeout``.
-        """
-        self._require_open()
-        return await list_timers(self._running, limit)
-
-    async def cancel_timer(self, key: str) -> bool:
-        """Remove a timer or a backfill of a `Machine` on every member, without running any of its code.
-
-        Args:
-            key: The key that was passed to `Machine.schedule` or `MachineContext.start`.
-
-        Returns:
-            True if the timer was removed, or False if there was none.
-
-        Raises:
-            ConfigError: The state machine is not a `Machine`, or no timer can have this key. The
-                other errors are those of `execute`.
-        """
-        self._require_writable()
-        return await cancel_timer(self._running, key)
-
-    async def retry_timer(self, key: str) -> bool:
-        """Try a failed timer or a stopped backfill again now, instead of after its delay.
-
-        Args:
-            key: The key that was passed to `Machine.schedule` or `MachineContext.start`.
-
-        Returns:
-            True if it is due now, or False if no failed timer has this key.
-
-        Raises:
-            VersionNotInForce: A member runs mosaik 0.11. The other errors are those of `cancel_timer`.
-        """
-        self._require_writable()
-        return await retry_timer(self._running, key)
-
-    async def tasks(
-        self,
-        limit: int = 20,
-        *,
-        failed: bool = False,
-        function: str | None = None,
-        state: str | None = None,
-        key: str | None = None,
-        id: str | None = None,
-        after: int | None = None,
-    ) -> list[TaskReport]:
-        """Return the pending and failed tasks of a `Machine`, in the order of enqueueing.
-
-        Args:
-            limit: The most tasks to return, up to 1,000. `inspect` counts them all.
-            failed: Return only those that have failed.
-            function: Return only those with this `TaskReport.name`.
-            state: Likewise for `TaskReport.state`.
-            key: Likewise for `TaskReport.key`.
-            id: Likewise for `TaskReport.id`.
-            after: For the next page, the `TaskReport.cursor` of the last task of this one.
-
-        Raises:
-            ConfigError: The state machine is not a `Machine`, or the limit is invalid.
-            QueryOffline: No quorum confirmed the state within ``query_timeout``.
-        """
-        self._require_open()
-        wanted = check_filter(TaskFilter(function, state, key, id, after), failed=failed)
-        return await list_tasks(self._running, limit, wanted)
-
-    async def retry_task(self, id: str) -> bool:
-        """Give a failed task all its attempts again. It keeps its id, and goes to the end of its queue.
-
-        Args:
-            id: The result of `Task.enqueue`, or a `TaskReport.id`.
-
-        Returns:
-            False if no failed task has this id.
-
-        Raises:
-            ConfigError: The state machine is not a `Machine`, or no task can have this id.
-            VersionNotInForce: The leader's release of mosaik has no tasks. The other errors are those of
-                `tasks` and `execute`.
-        """
-        self._require_writable()
-        return bool(await retry_tasks(self._running, TaskFilter(id=check_id(id))))
-
-    async def retry_failed_tasks(self, function: str | None = None) -> int:
-        """Do `retry_task` for each failed task, or for those of one ``function``, and return their number.
-
-        Many tasks take several log entries, so after an error some may have been retried.
-        """
-        self._require_writable()
-        return await retry_tasks(self._running, check_filter(TaskFilter(function), failed=True))
-
-    async def cancel_task(self, id: str) -> bool:
-        """Remove a pending or failed task. See `retry_task` for the argument and the errors.
-
-        A running task is asked to stop, as by `Task.cancel`. A periodic one goes on with its next period.
-
-        Returns:
-            False if no task has this id.
-        """
-        self._require_writable()
-        return bool(await cancel_tasks(self._running, TaskFilter(id=check_id(id))))
-
-    async def cancel_failed_tasks(self, function: str | None = None) -> int:
-        """Do `cancel_task` for each failed task, or for those of one ``function``, and return their number.
-
-        Many tasks take several log entries, so after an error some may have been cancelled.
-        """
-        self._require_writable()
-        return await cancel_tasks(self._running, check_filter(TaskFilter(function), failed=True))
-
-    async def cancel_tasks(self, function: str) -> int:
-        """Do `cancel_task` for each pending or failed task of a function, and return their number.
-
-        Many tasks take several log entries. To keep any from starting meanwhile, first use `pause_tasks`.
-        """
-        self._require_writable()
-        return await cancel_tasks(self._running, TaskFilter(check_function(function)))
-
-    async def pause_tasks(self, function: str) -> bool:
-        """Start no task of a function until `resume_tasks`. Runs go on, and commands can still enqueue.
-
-        Args:
-            function: The task's name.
-
-        Returns:
-            False if it was paused already.
-
-        Raises:
-            ConfigError: The machine has no such task.
-            VersionNotInForce: The upgrade from mosaik 0.11 is not complete. The other errors are those of
-                `tasks` and `execute`.
-        """
-        self._require_writable()
-        return await pause_tasks(self._running, function, is_paused=True)
-
-    async def resume_tasks(self, function: str) -> bool:
-        """End the pause of a function, whether `pause_tasks` or its crashes have caused that.
-
-        Returns:
-            False if it was not paused.
-        """
-        self._require_writable()
-        return await pause_tasks(self._running, function, is_paused=False)
-
-    async def release_tasks(self) -> bool:
-        """Let tasks run after a restore or a forced recovery. See `retry_task` for the errors.
-
-        Such a cluster holds all tasks, also new ones: they may have run before, or it may be a copy for
-        testing. First cancel those that must not run. This does not end ``safe_mode``.
-
-        Returns:
-            False if the tasks were not held.
-        """
-        self._require_writable()
-        return await release_tasks(self._running)
+    async def _perform(self, operation: Operation, _result: type[T]) -> T:
+        if operation.is_read:
+            self._require_open()
+        else:
+            self._require_writable()
+        return cast("T", await operation.run(self._running))
 
     async def replace_key(self, key: GroupKey) -> None:
         """Use another key on this node, without interrupting it. Call this on every member.

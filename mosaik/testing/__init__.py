@@ -20,7 +20,7 @@ from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_not
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
 from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.machines.check import check_machine
-from mosaik.testing.machines.tasks import HarnessTask
+from mosaik.testing.machines.tasks import HarnessTask, HarnessTasks
 from mosaik.testing.memory_group import MemoryGroup
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
@@ -45,6 +45,7 @@ __all__ = [
     "ContainerServer",
     "DatabaseServer",
     "HarnessTask",
+    "HarnessTasks",
     "MachineHarness",
     "MemoryGroup",
     "NodeDisk",

@@ -26,15 +26,8 @@ from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import Pace
 from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, sweeps_in
-from mosaik.machines.machine.tasks.commands import (
-    CancelTasks,
-    FailRun,
-    FinishRun,
-    PauseTasks,
-    RetryTasks,
-    StartTasks,
-)
-from mosaik.machines.machine.tasks.store import Phase, TaskStore
+from mosaik.machines.machine.tasks.commands import FailRun, FinishRun, StartTasks
+from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Applied, Cursor
 from mosaik.state_machine.protocol.calls import Returning, preview
@@ -43,7 +36,7 @@ from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachi
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
 from mosaik.testing.machines.real_dicts import require_same_answer
-from mosaik.testing.machines.tasks import HarnessGroup, HarnessTask, describe_task
+from mosaik.testing.machines.tasks import HarnessGroup, HarnessTasks
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -265,45 +258,17 @@ class MachineHarness(Generic[C, Q, R]):
             if isinstance(rejection, DuplicateKey):  # It has failed the timer or the task.
                 raise
 
-    def tasks(self, *, failed: bool = False, function: str | None = None) -> list[HarnessTask]:
-        """Return the pending tasks in the order of enqueueing, with the next run of each periodic one.
+    @property
+    def tasks(self) -> HarnessTasks:
+        """The tasks of a `Machine`, as in ``harness.tasks.list(state="failed")``."""
+        return HarnessTasks(self._runner_with_tasks, lambda: self.time_ms, self.execute)
 
-        Args:
-            failed: Return those that are kept as failed instead.
-            function: Return only those with this name.
-        """
-        if (runner := self._runner) is None:
-            return []
-        tasks = (it for it in TaskStore(runner.rows).all() if (it.phase is Phase.FAILED) == failed)
-        return [
-            describe_task(runner, task, self.time_ms)
-            for task in tasks
-            if function in (None, task.name)
-        ]
-
-    def retry_failed_tasks(self, function: str | None = None) -> int:
-        """Do `mosaik.Group.retry_failed_tasks`. The tasks then wait for `run_tasks`."""
-        failed = self.tasks(failed=True, function=function)
-        return self._operate(function, *(RetryTasks([each.id]) for each in failed))
-
-    def cancel_tasks(self, function: str) -> int:
-        """Do `mosaik.Group.cancel_tasks`."""
-        tasks = self.tasks(function=function) + self.tasks(failed=True, function=function)
-        return self._operate(function, *(CancelTasks([each.id]) for each in tasks))
-
-    def pause_tasks(self, function: str) -> bool:
-        """Do `mosaik.Group.pause_tasks`, so that `run_tasks` leaves a function out."""
-        return bool(self._operate(function, PauseTasks(function, is_paused=True)))
-
-    def resume_tasks(self, function: str) -> bool:
-        """Do `mosaik.Group.resume_tasks`."""
-        return bool(self._operate(function, PauseTasks(function, is_paused=False)))
-
-    def _operate(self, function: str | None, *commands: object) -> int:
-        names = sorted(self._runner.definition.tasks) if self._runner else []
-        if function is not None and function not in names and not self.tasks(function=function):
-            raise ConfigError(f"the machine has no task {function!r}; pass one of {names}")
-        return sum(cast("int", self.execute(cast("C", each))) for each in commands)
+    def _runner_with_tasks(self) -> Runner:
+        if self._runner is None:
+            raise ConfigError(
+                f"only a Machine has tasks, and {type(self.machine).__name__} is none"
+            )
+        return self._runner
 
     def run_tasks(self, limit: int | None = None) -> int:
         """Run the tasks that are due, one at a time and without a timeout, and apply what they return.

@@ -47,7 +47,7 @@ async def make_new_cluster(directory: Path, way: str) -> tuple[Path, list[str]]:
         await until(lambda: RUNS)
         point = group.applied if way == "point" else None
         if way == "point":
-            await group.cancel_task(ids[0])
+            await group.tasks.cancel(id=ids[0])
             await until(lambda: not counts(group).size)
         if way == "snapshot":
             await group.snapshot()
@@ -71,13 +71,13 @@ async def check_hold(directory: Path, way: str) -> None:
         await group.snapshot()
     async with running(new, machine := Office()) as group:
         await asyncio.sleep(1)
-        listed = [(it.id, it.state, it.lost_runs) for it in await group.tasks()]
+        listed = [(it.id, it.state, it.lost_runs) for it in await group.tasks.list()]
         assert listed == [(id, "held", 0) for id in ids]
         assert [*messages(group)] == ["tasks_held"]
-        assert await group.release_tasks()
+        assert await group.tasks.release()
         await until(lambda: machine.confirmed == ids)
     async with running(new, Office()) as group:
-        assert not await group.release_tasks()
+        assert not await group.tasks.release()
     assert ids == RUNS
 
 
@@ -120,7 +120,7 @@ async def test_copy_of_a_group_that_never_had_a_task_holds_its_first(tmp_path: P
         await group.upgrade()
         await post(group, "good")
         await asyncio.sleep(1)
-        assert [(it.state, it.runs) for it in await group.tasks()] == [("held", 0)] * 2
+        assert [(it.state, it.runs) for it in await group.tasks.list()] == [("held", 0)] * 2
 
 
 async def test_fresh_group_in_memory_is_not_held() -> None:

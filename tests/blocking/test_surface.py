@@ -12,9 +12,19 @@ import pytest
 import mosaik
 from mosaik import blocking, collections, coordination, streams
 from mosaik.blocking.handle import Attribute, Handle
-from mosaik.groups import builder, manager, when
+from mosaik.groups import builder, manager, tasks, timers, when
 
-ASYNC_MODULES: Final = (coordination, collections, builder, manager, when, streams, mosaik)
+ASYNC_MODULES: Final = (
+    coordination,
+    collections,
+    builder,
+    manager,
+    when,
+    tasks,
+    timers,
+    streams,
+    mosaik,
+)
 #: Members that hand out objects of the event loop, or that only the library calls.
 ONLY_ASYNC: Final = {
     "Group": {"bonds"},

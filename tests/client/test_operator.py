@@ -355,7 +355,11 @@ async def test_interrupted_listing_is_no_unknown_outcome(monkeypatch: pytest.Mon
     monkeypatch.setattr(wire, "perform", never_finish)
     async with member(Counter()) as node, operator_of(node) as operator:
         listings: list[asyncio.Task[object]] = []
-        for call in operator.timers(), operator.tasks(), operator.tasks(function="mail"):
+        for call in (
+            operator.timers.list(),
+            operator.tasks.list(),
+            operator.tasks.list(function="mail"),
+        ):
             listings.append(asyncio.create_task(call))
             await started.get()
         await node.network.groups().close()

@@ -26,10 +26,10 @@ with patch.object(Channel, "_put", side_effect=OperationalError("the broker is d
         videos.run_tasks()
     except OperationalError:
         pass
-(kept,) = videos.tasks()
+(kept,) = videos.tasks.list()
 print(kept.id)
 videos.advance(10)
-assert (videos.run_tasks(), videos.tasks()) == (1, [])
+assert (videos.run_tasks(), videos.tasks.list()) == (1, [])
 done = threading.Event()
 task_success.connect(lambda **_: done.set(), weak=False)
 with start_worker(app, perform_ping_check=False, shutdown_timeout=60):

@@ -45,7 +45,7 @@ def test_edited_service_with_earlier_orders_does_what_the_page_says(
     shop: MachineHarness[Any, Any, Any] = MachineHarness(old.Shop)
     shop.execute(old.Shop.place("ann", old.NewOrder(item="tea")))
     shop.execute(old.Shop.mark_sent(1))
-    shop.cancel_tasks("send_webhook")
+    shop.tasks.cancel(function="send_webhook")
 
     shop.restart(new.Shop)
     shop.execute(new.Shop.load("bob", new.NewOrder(item="tea")))

@@ -79,7 +79,7 @@ async def record_background(data_dir: Path) -> None:
         for stage in _STAGES:
             await group.reconfigure(read_lease=0.01 if stage == "in the snapshot" else 0.02)
             await group.execute(Diary.book(Visit(stage, start)))
-            while not all(timer.failures for timer in await group.timers()):
+            while not all(timer.failures for timer in await group.timers.list()):
                 await asyncio.sleep(0.01)
             if stage == "in the snapshot":
                 await group.snapshot()
@@ -89,8 +89,8 @@ async def check_background(data_dir: Path) -> None:
     """Assert that the node has what was recorded. In safe mode, no timer can fail anew."""
     async with _running(data_dir, safe_mode=True) as group:
         assert group.settings.read_lease == 0.02
-        assert {each.key for each in await group.tasks()} == set(_STAGES)
-        assert {each.key for each in await group.timers() if each.failures} == set(_STAGES)
+        assert {each.key for each in await group.tasks.list()} == set(_STAGES)
+        assert {each.key for each in await group.timers.list() if each.failures} == set(_STAGES)
         for stage in _STAGES:
             visit = await group.query(Diary.find(stage))
             assert (visit.guest, str(visit.start.tzinfo)) == (stage, _ZONE)

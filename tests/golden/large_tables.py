@@ -109,9 +109,9 @@ async def record_large_tables(data_dir: Path) -> None:
             await group.execute(Library.begin(stage))
             while sum(bool(each.fault) for each in (await group.inspect()).sweeps) < count:
                 await asyncio.sleep(0.01)
-            while len(await group.tasks(failed=True)) < count:
+            while len(await group.tasks.list(state="failed")) < count:
                 await asyncio.sleep(0.01)
-            await group.pause_tasks(function)
+            await group.tasks.pause(function)
             if stage == "in the snapshot":
                 await group.purge()  # Its last step follows its snapshot.
 
@@ -123,18 +123,18 @@ async def check_large_tables(data_dir: Path, rows: RowPlace) -> None:
         assert ("rows_resumed" in [each.kind for each in report.events]) == (rows == "file")
         assert not report.pending_changes
         assert [each.done for each in report.sweeps] == [_OBSTACLE] * len(_STAGES)
-        (periodic,) = await group.tasks(function="audit")
+        (periodic,) = await group.tasks.list(function="audit")
         assert (periodic.cron, periodic.state) == ("0 3 * * * Europe/Berlin", "paused")
         purge = await report_purge(group._running)
         assert purge.index
         assert not purge.outstanding
 
         await group.execute(Library.open())
-        assert await group.resume_tasks("order")
-        assert await group.retry_failed_tasks() == len(_STAGES)
+        assert await group.tasks.resume("order")
+        assert await group.tasks.retry(state="failed") == len(_STAGES)
         for stage in _STAGES:
-            await group.retry_timer(stage)
-        while await group.timers() or await group.tasks(function="order"):
+            await group.timers.retry(stage)
+        while await group.timers.list() or await group.tasks.list(function="order"):
             await asyncio.sleep(0.01)
         books, notes = await group.query(Library.contents())
         assert books == [Book(_TITLE, len(_STAGES))] * _BOOKS

@@ -69,14 +69,17 @@ async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(
     await group.execute_many([Bell.arm(key) for key in "abc"])
     await asyncio.sleep(1)
     assert "safe_mode" in codes(await group.inspect())
-    assert [(it.key, it.command) for it in await group.timers(2)] == [("a", "ring"), ("b", "ring")]
-    assert await group.cancel_timer("b") is True
+    assert [(it.key, it.command) for it in await group.timers.list(limit=2)] == [
+        ("a", "ring"),
+        ("b", "ring"),
+    ]
+    assert await group.timers.cancel("b") is True
     async with operator_of(world, nodes) as operator:
-        assert await operator.cancel_timer("b") is False
-        assert await operator.cancel_timer("a") is True
-        assert [it.key for it in await operator.timers()] == ["c"]
+        assert await operator.timers.cancel("b") is False
+        assert await operator.timers.cancel("a") is True
+        assert [it.key for it in await operator.timers.list()] == ["c"]
         with pytest.raises(ConfigError, match="limit"):
-            await operator.timers(0)
+            await operator.timers.list(limit=0)
     for node in nodes:
         await node.restart(Bell(), safe_mode=False)
     await until(lambda: all(node.machine.rung == ["c"] for node in nodes))
@@ -85,7 +88,7 @@ async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(
 async def test_timers_of_another_state_machine_are_refused(nodes: Nodes) -> None:
     (node,) = await nodes.form(Counter())
     with pytest.raises(ConfigError, match="only a Machine"):
-        await node.group.cancel_timer("a")
+        await node.group.timers.cancel("a")
 
 
 async def test_safe_mode_holds_automatic_and_requested_upgrades(nodes: Nodes) -> None:

@@ -10,7 +10,7 @@ from mosaik.cli.cluster.timers import format_due, limit_option
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_remote, format_table, print_result, printable
 from mosaik.client.operator import Operator
-from mosaik.errors import RemoteTraceback
+from mosaik.errors import ConfigError, RemoteTraceback
 from mosaik.groups.runtime.machine.task_reports import TASK_STATES, TaskReport
 
 _HEADER: Final = ("ID", "TASK", "STATE", "DUE", "RUNS", "FAILURES", "LOST", "KEY", "QUEUE")
@@ -44,7 +44,9 @@ def task() -> None:
 @click.option("--after", type=int, metavar="CURSOR", help="Continue an earlier list.")
 @limit_option
 @json_option
-async def list_tasks(operator: Operator, limit: int, as_json: bool, **wanted: Any) -> None:
+async def list_tasks(
+    operator: Operator, limit: int, failed: bool, as_json: bool, **wanted: Any
+) -> None:
     """List the pending and failed tasks, the oldest first, each with its last error and its traceback.
 
     A task is scheduled until it is DUE, and then ready until a slot is free. It is blocked behind another of
@@ -53,10 +55,14 @@ async def list_tasks(operator: Operator, limit: int, as_json: bool, **wanted: An
 
     LOST counts the runs in a row during which the leader vanished. Only --json shows long texts in full.
     """
-    tasks = await operator.tasks(limit, **wanted)
-    nothing = "no failed tasks" if wanted.pop("failed") else "no tasks"
+    nothing = "no failed tasks" if failed else "no tasks"
     if any(each is not None for each in wanted.values()):
         nothing += " match"
+    if failed:
+        if wanted["state"] not in (None, "failed"):
+            raise ConfigError(f"state must be one of failed, not {wanted['state']!r}")
+        wanted["state"] = "failed"
+    tasks = await operator.tasks.list(limit=limit, **wanted)
     print_result(tasks, _format_tasks(tasks, limit) if tasks else nothing, as_json=as_json)
 
 
@@ -74,8 +80,8 @@ async def retry(
     Exits with status 5 if no failed task has that id.
     """
     _require_one_choice(id, failed, function)
-    count = await (operator.retry_failed_tasks(function) if id is None else operator.retry_task(id))
-    return _report("retried", int(count), id, "failed task", as_json)
+    count = await operator.tasks.retry(id=id, function=function, state="failed")
+    return _report("retried", count, id, "failed task", as_json)
 
 
 @task.command()
@@ -92,13 +98,9 @@ async def cancel(
     Exits with status 5 if there is no such task.
     """
     _require_one_choice(id, failed, function)
-    if function is not None and not failed:
-        count = await operator.cancel_tasks(function)
-    else:
-        count = await (
-            operator.cancel_failed_tasks(function) if id is None else operator.cancel_task(id)
-        )
-    return _report("cancelled", int(count), id, "task", as_json)
+    state = "failed" if failed else None
+    count = await operator.tasks.cancel(id=id, function=function, state=state)
+    return _report("cancelled", count, id, "task", as_json)
 
 
 @task.command()
@@ -110,7 +112,7 @@ async def release(operator: Operator, as_json: bool) -> None:
     They may have run in the earlier cluster, so first cancel those that must not run again. This does not
     end safe mode.
     """
-    was_held = await operator.release_tasks()
+    was_held = await operator.tasks.release()
     text = "released the tasks" if was_held else "no restore or recovery holds the tasks"
     print_result({"released": was_held}, text, as_json=as_json)
 
@@ -121,7 +123,7 @@ async def release(operator: Operator, as_json: bool) -> None:
 @json_option
 async def pause(operator: Operator, name: str, as_json: bool) -> None:
     """Start no task of the function NAME. Runs go on, and commands can still enqueue."""
-    is_change = await operator.pause_tasks(name)
+    is_change = await operator.tasks.pause(name)
     text = f"paused {name}" if is_change else f"{name} is paused already"
     print_result({"paused": is_change}, text, as_json=as_json)
 
@@ -132,7 +134,7 @@ async def pause(operator: Operator, name: str, as_json: bool) -> None:
 @json_option
 async def resume(operator: Operator, name: str, as_json: bool) -> None:
     """Let the tasks of the function NAME start again, after a pause or after it has killed leaders."""
-    is_change = await operator.resume_tasks(name)
+    is_change = await operator.tasks.resume(name)
     text = f"resumed {name}" if is_change else f"{name} is not paused"
     print_result({"resumed": is_change}, text, as_json=as_json)
 
@@ -167,9 +169,7 @@ def _format_tasks(tasks: list[TaskReport], limit: int) -> Iterator[str]:
         if each.error_frames:
             shown.add(each.error_frames)
     if len(tasks) == limit:
-        cursor = tasks[-1].cursor
-        hint = "`mosaik status` counts all" if cursor is None else f"continue with --after {cursor}"
-        yield f"(stopped at --limit {limit}; {hint})"
+        yield f"(stopped at --limit {limit}; continue with --after {tasks[-1].cursor})"
 
 
 def _cells(task: TaskReport) -> tuple[object, ...]:

@@ -29,7 +29,7 @@ def timer() -> None:
 @json_option
 async def list_timers(operator: Operator, limit: int, as_json: bool) -> None:
     """List the timers in the order in which they will fire, with their failed attempts."""
-    timers = await operator.timers(limit)
+    timers = await operator.timers.list(limit=limit)
     rows = [("DUE", "COMMAND", "KEY", "FAILURES")]
     for each in timers:
         failures = f"{each.failures} ({printable(each.error)})" if each.failures else "-"
@@ -48,7 +48,7 @@ async def cancel(operator: Operator, key: str, as_json: bool) -> int:
 
     Exits with status 5 if there is no such timer.
     """
-    found = await operator.cancel_timer(key)
+    found = await operator.timers.cancel(key)
     text = f"cancelled {key!r}" if found else f"no timer {key!r}; `mosaik timer list` shows them"
     print_result({"cancelled": found}, text, as_json=as_json)
     return Exit.OK if found else Exit.NOT_FOUND
@@ -63,7 +63,7 @@ async def retry(operator: Operator, key: str, as_json: bool) -> int:
 
     Exits with status 5 if no failed timer has that key.
     """
-    found = await operator.retry_timer(key)
+    found = await operator.timers.retry(key)
     text = f"{key!r} is due" if found else f"no failed timer {key!r}; see `mosaik timer list`"
     print_result({"retried": found}, text, as_json=as_json)
     return Exit.OK if found else Exit.NOT_FOUND

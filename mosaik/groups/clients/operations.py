@@ -2,6 +2,8 @@
 
 The fields are encoded by position, and the tag identifies the class on the wire.
 
+`Group.tasks` and `Group.timers` run their operations directly, without `perform`.
+
 Each operation does what the `Group` method of the same purpose does. The checks here only explain at once
 why a change cannot succeed. Safety does not depend on them: the leader removes a voter only after a
 majority of the others has stored a new entry; see `mosaik.consensus.membership.reconfigure`.
@@ -9,7 +11,7 @@ majority of the others has stored a new entry; see `mosaik.consensus.membership.
 
 import logging
 from collections.abc import AsyncGenerator
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Protocol, TypeVar
 
 import msgspec
 
@@ -33,7 +35,6 @@ from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.tasks import (
     cancel_tasks,
-    check_filter,
     list_tasks,
     pause_tasks,
     release_tasks,
@@ -47,16 +48,22 @@ from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
 
+T = TypeVar("T")
+
 log = logging.getLogger("mosaik.groups")
 
 
 class _Operation(msgspec.Struct, frozen=True, array_like=True):
     #: The member refuses it with `Offline` unless an entry could be committed now.
     needs_quorum: ClassVar[bool] = True
+    #: It changes nothing, so a lost answer leaves no outcome in doubt.
+    is_read: ClassVar[bool] = False
 
 
 class GetStatus(_Operation, frozen=True, tag=0):
     """Report the member's view of the group."""
+
+    is_read: ClassVar[bool] = True
 
     async def run(self, running: RunningGroup) -> GroupReport:
         # An operator may ask only once, and stop a node if all is well. So detect a frozen member now.
@@ -171,6 +178,8 @@ class ListTimers(_Operation, frozen=True, tag=7):
 
     limit: int
 
+    is_read: ClassVar[bool] = True
+
     async def run(self, running: RunningGroup) -> list[TimerReport]:
         return await list_timers(running, self.limit)
 
@@ -198,40 +207,40 @@ class GetSchema(_Operation, frozen=True, tag=9):
 
     commands: tuple[str, ...] = ()
 
+    is_read: ClassVar[bool] = True
+
     async def run(self, running: RunningGroup) -> RecordedSchema:
         return await read_schema(running, self.commands)
 
 
 class ListTasks(_Operation, frozen=True, tag=24):
-    """List the first tasks of a `Machine`."""
+    """List the first tasks of a `Machine` that match."""
 
     limit: int
-    failed: bool
+    wanted: TaskFilter
+
+    is_read: ClassVar[bool] = True
 
     async def run(self, running: RunningGroup) -> list[TaskReport]:
-        return await list_tasks(running, self.limit, check_filter(TaskFilter(), failed=self.failed))
+        return await list_tasks(running, self.limit, self.wanted)
 
 
 class RetryTasks(_Operation, frozen=True, tag=25):
-    """Retry a failed task, or for None all. The result is their number."""
+    """Retry the failed tasks that match. The result is their number."""
 
-    id: str | None
+    wanted: TaskFilter
 
     async def run(self, running: RunningGroup) -> int:
-        return await retry_tasks(
-            running, check_filter(TaskFilter(id=self.id), failed=self.id is None)
-        )
+        return await retry_tasks(running, self.wanted)
 
 
 class CancelTasks(_Operation, frozen=True, tag=26):
-    """Cancel a task, or for None all failed ones. The result is their number."""
+    """Cancel the tasks that match. The result is their number."""
 
-    id: str | None
+    wanted: TaskFilter
 
     async def run(self, running: RunningGroup) -> int:
-        return await cancel_tasks(
-            running, check_filter(TaskFilter(id=self.id), failed=self.id is None)
-        )
+        return await cancel_tasks(running, self.wanted)
 
 
 class ReleaseTasks(_Operation, frozen=True, tag=27):
@@ -241,45 +250,22 @@ class ReleaseTasks(_Operation, frozen=True, tag=27):
         return await release_tasks(running)
 
 
-class FindTasks(_Operation, frozen=True, tag=28):
-    """Do `ListTasks` with a filter. mosaik 0.11 would ignore a further field of that."""
-
-    limit: int
-    wanted: TaskFilter
-
-    async def run(self, running: RunningGroup) -> list[TaskReport]:
-        return await list_tasks(running, self.limit, check_filter(self.wanted))
-
-
-class RetryFunction(_Operation, frozen=True, tag=29):
-    """Retry the failed tasks of a function. The result is their number."""
+class PauseTasks(_Operation, frozen=True, tag=28):
+    """Pause the tasks of a function. The result says whether that is a change."""
 
     function: str
-
-    async def run(self, running: RunningGroup) -> int:
-        return await retry_tasks(running, check_filter(TaskFilter(self.function), failed=True))
-
-
-class CancelFunction(_Operation, frozen=True, tag=30):
-    """Cancel the tasks of a function, or only the failed ones. The result is their number."""
-
-    function: str
-    failed: bool
-
-    async def run(self, running: RunningGroup) -> int:
-        return await cancel_tasks(
-            running, check_filter(TaskFilter(self.function), failed=self.failed)
-        )
-
-
-class PauseFunction(_Operation, frozen=True, tag=31):
-    """Pause or resume the tasks of a function. The result says whether that is a change."""
-
-    function: str
-    is_paused: bool
 
     async def run(self, running: RunningGroup) -> bool:
-        return await pause_tasks(running, self.function, is_paused=self.is_paused)
+        return await pause_tasks(running, self.function, is_paused=True)
+
+
+class ResumeTasks(_Operation, frozen=True, tag=29):
+    """End the pause of a function. The result says whether it had one."""
+
+    function: str
+
+    async def run(self, running: RunningGroup) -> bool:
+        return await pause_tasks(running, self.function, is_paused=False)
 
 
 class BeginPurge(_Operation, frozen=True, tag=32):
@@ -291,6 +277,8 @@ class BeginPurge(_Operation, frozen=True, tag=32):
 
 class GetPurge(_Operation, frozen=True, tag=33):
     """Report the progress of the latest purge."""
+
+    is_read: ClassVar[bool] = True
 
     async def run(self, running: RunningGroup) -> PurgeReport:
         return await report_purge(running)
@@ -336,12 +324,18 @@ ForCredentials = (
     | RetryTasks
     | CancelTasks
     | ReleaseTasks
-    | FindTasks
-    | RetryFunction
-    | CancelFunction
-    | PauseFunction
+    | PauseTasks
+    | ResumeTasks
 )
 Operation = ForCredentials | Revoke | FinishKeyRotation
+
+
+class Perform(Protocol):
+    """Has an operation carried out: by a `Group` on its own node, or by an `Operator` on a member."""
+
+    async def __call__(self, operation: Operation, result: type[T], /) -> T:
+        """Return the operation's result, which has the type ``result``."""
+        ...
 
 
 async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -> object:

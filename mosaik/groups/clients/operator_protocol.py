@@ -40,7 +40,6 @@ from mosaik.errors import (
 )
 from mosaik.groups.clients.admission import Pass, report_denial
 from mosaik.groups.clients.operations import (
-    FindTasks,
     ForCredentials,
     GetStatus,
     ListTasks,
@@ -214,7 +213,7 @@ async def _answer(
                 "application's Group handle, or set [clients] allow_admin = true there"
             )
         result = await perform(running, operation, link.remote)
-        if proved.caller is not None and isinstance(operation, ListTasks | FindTasks):
+        if proved.caller is not None and isinstance(operation, ListTasks):
             result = [replace(it, error_frames="") for it in cast("list[TaskReport]", result)]
         if isasyncgen(result):
             if backups.locked():

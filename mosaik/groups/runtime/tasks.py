@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -19,7 +19,7 @@ _MAX_ID: Final = 100
 _MAX_TEXT: Final = 1024
 
 
-def check_id(id: object) -> str:
+def _check_id(id: object) -> str:
     """Return what may be the id of a task, or raise `ConfigError`."""
     if not isinstance(id, str) or len(id) > _MAX_ID or not id.isascii():
         raise ConfigError(f"id must be a str as `mosaik task list` shows it, not {id!r:.100}")
@@ -33,19 +33,42 @@ def check_function(function: object) -> str:
     return str.__str__(function)
 
 
-def check_filter(wanted: TaskFilter, *, failed: bool = False) -> TaskFilter:
-    """Return a valid filter, which is narrowed to the ``failed`` tasks, or raise `ConfigError`."""
+def check_filter(wanted: TaskFilter) -> TaskFilter:
+    """Return a valid filter, or raise `ConfigError`."""
     function, state, key, id, after = astuple(wanted)
-    states = ("failed",) if failed else TASK_STATES
-    if state is not None and state not in states:
-        raise ConfigError(f"state must be one of {', '.join(states)}, not {state!r:.100}")
+    if state is not None and state not in TASK_STATES:
+        raise ConfigError(f"state must be one of {', '.join(TASK_STATES)}, not {state!r:.100}")
     if key is not None and (not isinstance(key, str) or len(key) > _MAX_TEXT):
         raise ConfigError(f"key must be a str as it was passed to using(), not {key!r:.100}")
     if after is not None and (type(after) is not int or not 0 <= after < 1 << 63):
         raise ConfigError(f"after must be the cursor of a listed task, not {after!r:.100}")
     function = None if function is None else check_function(function)
-    id = None if id is None else check_id(id)
-    return TaskFilter(function, "failed" if failed else state, key, id, after)
+    id = None if id is None else _check_id(id)
+    return TaskFilter(function, state, key, id, after)
+
+
+def check_cancel(wanted: TaskFilter) -> TaskFilter:
+    """Return a valid filter for a cancellation, or raise `ConfigError`."""
+    _require_choice(wanted, "cancel")
+    return check_filter(wanted)
+
+
+def check_retry(wanted: TaskFilter) -> TaskFilter:
+    """Return a valid filter for a retry, narrowed to the failed tasks, or raise `ConfigError`."""
+    _require_choice(wanted, "retry")
+    if wanted.state not in (None, "failed"):
+        raise ConfigError(
+            f'only failed tasks can be retried; pass state="failed", not {wanted.state!r:.100}'
+        )
+    return check_filter(replace(wanted, state="failed"))
+
+
+def _require_choice(wanted: TaskFilter, verb: str) -> None:
+    """Refuse a filter that selects all tasks, which an id that is None by mistake would do."""
+    if wanted.id is None and wanted.function is None and wanted.state is None:
+        raise ConfigError(
+            f'say which tasks to {verb}: pass id=, function= or state=, as in {verb}(state="failed")'
+        )
 
 
 def task_health(running: RunningGroup) -> TaskHealth | None:
@@ -58,19 +81,19 @@ async def list_tasks(running: RunningGroup, limit: int, wanted: TaskFilter) -> l
     """Return the first tasks in the order of enqueueing, as a strong query would."""
     check_limit(limit)
     tasks = await _current_tasks(running)
-    return await tasks.reports(wanted, limit)
+    return await tasks.reports(check_filter(wanted), limit)
 
 
 async def retry_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
     """Retry the failed tasks that match by now. Return their number."""
     tasks = await _current_tasks(running)
-    return await _execute(running, await tasks.retries(wanted))
+    return await _execute(running, await tasks.retries(check_retry(wanted)))
 
 
 async def cancel_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
     """Cancel the tasks that match by now. Return their number."""
     tasks = await _current_tasks(running)
-    return await _execute(running, await tasks.cancellations(wanted))
+    return await _execute(running, await tasks.cancellations(check_cancel(wanted)))
 
 
 async def pause_tasks(running: RunningGroup, function: str, *, is_paused: bool) -> bool:

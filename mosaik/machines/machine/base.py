@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from blake3 import blake3
 
+from mosaik._util.validation import check_key
 from mosaik.encoding.annotations import bare_type
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.context import MachineContext
@@ -22,7 +23,6 @@ from mosaik.machines.machine.declarations.immutable import (
 )
 from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.running import track
-from mosaik.machines.machine.declarations.schedule import check_key
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 from mosaik.machines.machine.declarations.tasks import (
     Task,

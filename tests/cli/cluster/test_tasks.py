@@ -122,7 +122,7 @@ async def test_schema_check_refuses_a_removed_task_while_it_has_calls(project: P
         assert status == 1
         assert "needs mark    task charge was removed or renamed, but it has pending" in text
         assert "@task(name='charge')" in text
-        await group.cancel_task(id)
+        await group.tasks.cancel(id=id)
         assert (await project.check(""))[0] == 0
 
 

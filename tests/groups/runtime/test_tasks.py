@@ -8,9 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik import ConfigError, Network, Operator, blocking
-from mosaik.errors import PermissionDenied
+from mosaik import ConfigError, Group, Network, Operator, blocking
+from mosaik.errors import GroupTerminated, PermissionDenied
 from mosaik.groups import TaskCounts
+from mosaik.groups.clients import operations
 from mosaik.groups.runtime import tasks
 from mosaik.groups.runtime.machine.task_reports import TaskFilter
 from mosaik.groups.status import build_report, problems
@@ -18,7 +19,7 @@ from mosaik.machines import Counter
 from mosaik.machines.machine.replication import applied_tasks
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.tasks import commands
-from mosaik.testing import Cluster
+from mosaik.testing import Cluster, MachineHarness
 from tests.groups.fakes import KEY, World
 from tests.groups.runtime.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
 from tests.groups.runtime.snapshots.harness import QUICK, join
@@ -57,7 +58,7 @@ def messages(group: AnyGroup) -> dict[str, str]:
 
 
 async def states(group: AnyGroup | Operator) -> list[str]:
-    return [each.state for each in await group.tasks()]
+    return [each.state for each in await group.tasks.list()]
 
 
 @pytest.mark.slow_variants
@@ -79,21 +80,21 @@ async def test_tasks_are_listed_retried_and_cancelled(
         admin = operator if is_remote else group
         pending = ["running", "blocked", "running", "ready", "scheduled"]
         assert await states(admin) == ["failed"] * 3 + pending
-        assert [it.id for it in await admin.tasks(failed=True)] == failed
-        (first,) = await admin.tasks(1)
+        assert [it.id for it in await admin.tasks.list(state="failed")] == failed
+        (first,) = await admin.tasks.list(limit=1)
         assert (first.runs, first.failures, first.error) == (1, 1, "ValueError: cannot send bad")
         BROKEN.clear()
-        assert await admin.retry_task(later) is False
-        assert await admin.retry_task(failed[0]) is True
-        assert await admin.cancel_failed_tasks() == 2
-        assert await admin.retry_failed_tasks() == 0
-        assert [await admin.cancel_task(it) for it in (later, later, slow)] == [True, False, True]
-        assert await admin.release_tasks() is False
+        assert await admin.tasks.retry(id=later) == 0
+        assert await admin.tasks.retry(id=failed[0]) == 1
+        assert await admin.tasks.cancel(state="failed") == 2
+        assert await admin.tasks.retry(state="failed") == 0
+        assert [await admin.tasks.cancel(id=it) for it in (later, later, slow)] == [1, 0, 1]
+        assert await admin.tasks.release() is False
         await until(lambda: set(follower.machine.confirmed) == {failed[0], blocked, ready})
         assert await states(admin) == ["running"]
-        missing: Any = None
+        number: Any = 7
         with pytest.raises(ConfigError, match="id must be"):
-            await admin.cancel_task(missing)
+            await admin.tasks.cancel(id=number)
 
 
 @pytest.mark.parametrize("limit", ["BATCH", "BATCH_BYTES"])
@@ -106,7 +107,7 @@ async def test_retry_of_all_takes_each_task_once_although_it_fails_again(
     BROKEN.add("bad")
     ids = [await post(group, "bad") for _ in range(5)]
     await until(lambda: counts(group).failed == 5)
-    assert await group.retry_failed_tasks() == 5
+    assert await group.tasks.retry(state="failed") == 5
     await until(lambda: counts(group).failed == 5)
     assert sorted(RUNS) == sorted(ids * 2)
 
@@ -120,19 +121,82 @@ async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(nod
         TaskFilter(state="failed")
     )
     STUCK.add(BROKEN.pop())
-    await group.retry_task(id)
+    await group.tasks.retry(id=id)
     assert await tasks._execute(group._running, late) == 0
+
+
+@pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
+async def test_cancel_takes_only_the_tasks_that_match_every_argument(
+    world: World, nodes: Nodes, is_remote: bool
+) -> None:
+    group = (await nodes.form(Office()))[0].group
+    STUCK.add("slow")
+    running, _ = await post(group, "slow", "q"), await post(group, "good", "q")
+    await post(group, "good", after=3600)
+    await until(lambda: RUNS)
+    async with operator_of(world, nodes) as operator:
+        admin = operator if is_remote else group
+        assert await admin.tasks.cancel(id=running, state="scheduled") == 0
+        assert await admin.tasks.cancel(state="scheduled") == 1
+        assert await states(admin) == ["running", "blocked"]
+        with pytest.raises(ConfigError, match="only failed tasks"):
+            await admin.tasks.retry(state="blocked")
+
+
+async def test_cancel_and_retry_without_a_filter_are_refused_by_caller_and_member(
+    world: World, nodes: Nodes
+) -> None:
+    group = (await nodes.form(Office()))[0].group
+    await post(group, "good", after=3600)
+    async with operator_of(world, nodes) as operator:
+        for call in group.tasks.cancel, group.tasks.retry, operator.tasks.cancel:
+            with pytest.raises(ConfigError, match="pass id=, function= or state="):
+                await call(id=None)
+        for operation in operations.CancelTasks, operations.RetryTasks:
+            with pytest.raises(ConfigError, match="pass id=, function= or state="):
+                await operator._change(operation(TaskFilter(after=0)), int)
+    assert await states(group) == ["scheduled"]
+
+
+async def test_tasks_and_timers_of_a_closed_handle_raise_group_terminated() -> None:
+    async with Network("test") as network, join(network, Office(), "memory") as group:
+        other = Group[Any, Any, Any](group._running)
+        calls = other.tasks.list, other.tasks.release, other.timers.list
+        await other.close()
+        for call in calls:
+            with pytest.raises(GroupTerminated, match="is closed"):
+                await call()
+
+
+def test_harness_selects_tasks_as_a_group_does() -> None:
+    harness = MachineHarness(Office)
+    kept = harness.tasks
+    ready, later = (harness.execute(Office.post("good", None, after)) for after in (0.0, 60.0))
+    assert [(it.id, it.state) for it in kept.list()] == [(ready, "ready"), (later, "scheduled")]
+    for call in kept.cancel, kept.retry:
+        with pytest.raises(ConfigError, match="pass id=, function= or state="):
+            call()
+        with pytest.raises(ConfigError, match="Its tasks are: send"):
+            call(function="sned")
+    assert (kept.retry(id=ready), kept.cancel(state="ready")) == (0, 1)
+    harness.restart()
+    harness.advance(60)
+    assert [it.id for it in kept.list(state="ready")] == [later]
+    with pytest.raises(ConfigError, match="only a Machine has tasks"):
+        MachineHarness(Counter).tasks.list()
 
 
 async def test_tasks_need_a_machine_and_the_role_of_an_operator(world: World, nodes: Nodes) -> None:
     (node,) = await nodes.form(Counter())
     assert (await node.group.inspect()).tasks is None
     with pytest.raises(ConfigError, match="only a Machine has tasks"):
-        await node.group.tasks()
+        await node.group.tasks.list()
     async with operator_of(world, nodes, "write") as it:
-        for call in (it.tasks, it.retry_failed_tasks, it.cancel_failed_tasks, it.release_tasks):
+        for call in (it.tasks.list, it.tasks.retry, it.tasks.cancel):
             with pytest.raises(PermissionDenied):
-                await call()
+                await call(state="failed")
+        with pytest.raises(PermissionDenied):
+            await it.tasks.release()
 
 
 async def test_status_and_metrics_show_failures_without_application_data() -> None:
@@ -147,7 +211,7 @@ async def test_status_and_metrics_show_failures_without_application_data() -> No
         labels = {"group": group.id.short, "state": "failed"}
         assert registry_of(network).get_sample_value("mosaik_group_tasks", labels) == 2
         BROKEN.clear()
-        await group.retry_failed_tasks()
+        await group.tasks.retry(state="failed")
         await until(lambda: not messages(group))
 
 
@@ -204,12 +268,13 @@ async def test_blocking_group_runs_and_administers_tasks() -> None:
         group = builder.with_state_machine(Office()).join()
         group.when().online()
         ids = [group.execute(Office.post("bad")).result for _ in range(3)]
-        await until(lambda: len(group.tasks(failed=True)) == 3)
+        await until(lambda: len(group.tasks.list(state="failed")) == 3)
         BROKEN.clear()
-        assert group.cancel_task(ids[2])
-        assert group.retry_task(ids[0])
-        assert (group.retry_failed_tasks(), group.cancel_failed_tasks()) == (1, 0)
-        assert not group.release_tasks()
+        assert group.tasks.cancel(id=ids[2])
+        assert group.tasks.retry(id=ids[0])
+        assert (group.tasks.retry(state="failed"), group.tasks.cancel(state="failed")) == (1, 0)
+        assert not group.tasks.release()
+        assert (group.timers.list(), group.timers.cancel("absent")) == ([], False)
         await until(lambda: group.query(Office.sent()) == ids[:2])
 
 
@@ -236,25 +301,28 @@ async def test_tasks_are_found_paused_retried_and_cancelled_by_function(
     await until(lambda: counts(group).failed)
     async with operator_of(world, nodes) as operator:
         admin = operator if is_remote else group
-        assert [await admin.pause_tasks("send") for _ in range(2)] == [True, False]
+        assert [await admin.tasks.pause("send") for _ in range(2)] == [True, False]
         ids = [await post(group, "good", "q") for _ in range(3)]
-        page = await admin.tasks(2, function="send", state="paused")
-        page += await admin.tasks(2, function="send", after=page[-1].cursor)
+        page = await admin.tasks.list(limit=2, function="send", state="paused")
+        page += await admin.tasks.list(limit=2, function="send", after=page[-1].cursor)
         assert [each.id for each in page] == ids
-        (found,) = await admin.tasks(id=failed)
+        (found,) = await admin.tasks.list(id=failed)
         assert bool(found.error_frames) != is_remote
-        assert not await admin.tasks(key="absent")
+        assert not await admin.tasks.list(key="absent")
         assert "send is paused" in messages(group)["task_paused"]
         send = counts(group).functions[0]
         assert (send.name, send.waiting, send.failed, send.paused) == ("send", 3, 1, "operator")
         assert sum(build_report(group._running).activity.task_durations["send"].counts) == 1
-        assert [await admin.retry_failed_tasks(name) for name in ("sweep", "send")] == [0, 1]
-        assert (await admin.cancel_failed_tasks("send"), await admin.cancel_tasks("send")) == (0, 4)
-        for call in admin.pause_tasks, admin.resume_tasks, admin.cancel_tasks:
+        assert [await admin.tasks.retry(function=name) for name in ("sweep", "send")] == [0, 1]
+        assert (
+            await admin.tasks.cancel(function="send", state="failed"),
+            await admin.tasks.cancel(function="send"),
+        ) == (0, 4)
+        for call in admin.tasks.pause, admin.tasks.resume, admin.tasks.cancel, admin.tasks.retry:
             with pytest.raises(ConfigError, match="send, sweep"):
-                await call("sned")
+                await call(function="sned")
         with pytest.raises(ConfigError, match="state must be one of"):
-            await admin.tasks(state="stuck")
+            await admin.tasks.list(state="stuck")
         last = await post(group, "good")
-        assert await admin.resume_tasks("send")
+        assert await admin.tasks.resume("send")
         await until(lambda: [failed, last] == RUNS)

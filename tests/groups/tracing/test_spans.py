@@ -119,7 +119,7 @@ async def test_failed_task_keeps_its_trace_when_operator_retries(nodes: Nodes) -
     (node,) = await nodes.form(Shop())
     with span("request"):
         await node.group.execute(Shop.place("fails"))
-    while not await node.group.retry_failed_tasks():
+    while not await node.group.tasks.retry(state="failed"):
         await leave_time(0.05)
     await until(lambda: node.machine.ticks)
     assert paths(finished()) == {*ORDER, PROCESS}
@@ -211,7 +211,7 @@ async def test_command_succeeds_without_room_for_its_context(
     monkeypatch.setattr(*limit)
     with span("request"):
         await node.group.execute(Shop.remind(100))
-    assert await node.group.timers()
+    assert await node.group.timers.list()
     assert not stored(node)
 
 
@@ -221,7 +221,7 @@ async def test_row_that_an_older_leader_left_is_removed(nodes: Nodes) -> None:
         await node.group.execute(Shop.remind(100))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(tip, "is_tracing", Mock(return_value=False))
-        await node.group.cancel_timer("reminder")
+        await node.group.timers.cancel("reminder")
     assert stored(node)
     await node.group.execute(Shop.remind(200))
     assert not stored(node)

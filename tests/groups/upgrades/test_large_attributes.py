@@ -204,7 +204,7 @@ async def test_duplicate_stops_only_the_index_until_a_command_removes_it(nodes: 
     with pytest.raises(VersionNotInForce, match=r"being built \(400 of 600 rows"):
         await group.read(node, "self.by")
     with pytest.raises(ConfigError, match="mosaik's own"):
-        await node.group.cancel_timer("@index by")
+        await node.group.timers.cancel("@index by")
     await group.run(node, "self.cancel('@index by'); self.new = self.orders['400'].cents = 400")
     await node.group.upgrade()
     assert await group.read(node, "len(self.by)") == str(ROWS)
@@ -260,13 +260,13 @@ async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
         await node.group.upgrade()
     assert "backfill_stopped" in [it.code for it in (await node.group.inspect()).problems]
     assert shows_only_operators(node, "50")
-    assert await node.group.retry_timer("k")
-    assert not await node.group.retry_timer("other")
+    assert await node.group.timers.retry("k")
+    assert not await node.group.timers.retry("other")
     if is_cancelled:
-        assert await node.group.cancel_timer("k")
+        assert await node.group.timers.cancel("k")
     else:
         await group.run(node, "del self.orders['50']")
-        await node.group.retry_timer("k")
+        await node.group.timers.retry("k")
     await node.group.when().machine_version(2)
     untouched = await group.read(node, "sum(it.fax == 'secret' for it in self.orders.values())")
     assert untouched == str(ROWS - 50 if is_cancelled else 0)

@@ -122,7 +122,7 @@ def test_value_for_a_retired_part_is_neither_scheduled_nor_taken_from_a_task() -
     harness.execute(code.hold("task"))
     with pytest.raises(CodecError, match="it passes a value for the retired argument"):
         harness.run_tasks()
-    assert len(harness.tasks(failed=True)) == 1
+    assert len(harness.tasks.list(state="failed")) == 1
 
 
 #: The edits of each removal, and the fields of a request that needs what it removes.

@@ -119,15 +119,15 @@ class _Run:
         while tasks := await self._unfinished_tasks():
             assert time.monotonic() < deadline, f"tasks are stuck: {tasks[:5]}"
             for name in {each.name for each in tasks if each.state == "paused"}:
-                await self._operator.resume_tasks(name)
+                await self._operator.tasks.resume(name)
             for task in (each for each in tasks if each.state == "failed"):
                 assert task.error.startswith("RunLost"), task
                 self._history.set_aside.add(task.id)
-                await self._operator.retry_task(task.id)
+                await self._operator.tasks.retry(id=task.id)
             await asyncio.sleep(0.2)
 
     async def _unfinished_tasks(self) -> list[TaskReport]:
-        tasks = await self._operator.tasks()
+        tasks = await self._operator.tasks.list()
         return [each for each in tasks if (each.name, each.state) != ("strike", "scheduled")]
 
     async def _collect(self) -> None:

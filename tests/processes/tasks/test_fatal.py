@@ -48,7 +48,7 @@ async def test_task_that_exits_is_set_aside_while_its_neighbours_finish(tmp_path
         await client.execute(Neighbours.add("later"))
         assert await finished(4) == ["after", "before", "later", "queued"]
         assert exits == [EXIT_STATUS] * 3
-        [failed] = await operator.tasks(failed=True)
+        [failed] = await operator.tasks.list(state="failed")
         assert failed.id == id
         assert failed.error.startswith("RunLost")
         for supervisor in supervisors:

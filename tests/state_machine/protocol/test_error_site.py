@@ -64,9 +64,9 @@ async def error_of(call: Awaitable[object]) -> MosaikError:
 async def failed_tasks(node: Member) -> list[TaskReport]:
     await node.group.execute(Shop.order())
     async with asyncio.timeout(60):
-        while len(await node.group.tasks(failed=True)) < 2:
+        while len(await node.group.tasks.list(state="failed")) < 2:
             await asyncio.sleep(0.1)
-    return await node.group.tasks()
+    return await node.group.tasks.list()
 
 
 async def test_failed_command_has_its_index_and_only_the_frames_of_the_application() -> None:
@@ -123,7 +123,8 @@ async def test_operator_gets_the_frames_of_tasks_only_with_the_group_key() -> No
                 "app", bootstrap=node.network.addresses, key=key, transport=node.hub.bind
             ) as operator:
                 shown = [
-                    (bool(it.error_node), bool(it.error_frames)) for it in await operator.tasks()
+                    (bool(it.error_node), bool(it.error_frames))
+                    for it in await operator.tasks.list()
                 ]
                 assert shown == [(True, key is KEY)] * 2
                 assert "test_error_site.py" not in repr(await operator.status())

@@ -11,7 +11,7 @@ TASK_STATES: Final = (
 
 
 class TaskFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects the tasks that match each field which is not None. See `Group.tasks`."""
+    """Selects the tasks that match each field which is not None. See `Tasks.list`."""
 
     function: str | None = None
     state: str | None = None
@@ -32,8 +32,8 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
             * ``"ready"``: it is due, and waits for a free slot.
             * ``"blocked"``: an earlier task of its queue has not ended.
             * ``"suspect"``: leaders vanished during its last runs, so it waits for a turn to run alone.
-            * ``"paused"``: its function waits for `Group.resume_tasks`.
-            * ``"held"``: it waits for `Group.release_tasks`, or the reporting member is in safe mode.
+            * ``"paused"``: its function waits for `Tasks.resume`.
+            * ``"held"``: it waits for `Tasks.release`, or the reporting member is in safe mode.
             * ``"unknown"``: the reporting member's code lacks the function.
             * ``"running"``, or ``"cancelling"`` once the run was asked to stop.
             * ``"failed"``: it stays until it is retried or cancelled.
@@ -52,7 +52,7 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
             `Credential`, and if the tasks took more than 16 MiB at the time.
         cron: Its calendar schedule and time zone, or an empty string.
         has_returned: True if the function has done its work, and only its command is tried again.
-        cursor: Pass it as ``after`` to list the tasks that follow. None from a member of mosaik 0.11.
+        cursor: Pass it as ``after`` to list the tasks that follow.
     """
 
     id: str
@@ -71,7 +71,7 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
     error_frames: str = ""
     cron: str = ""
     has_returned: bool = False
-    cursor: int | None = None
+    cursor: int
 
 
 class TaskFunctionReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,13 +102,12 @@ class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
         waiting: The tasks that are neither running nor failed, including the next run of each periodic one.
         running: The tasks that are running.
         failed: The tasks that wait for an operator to retry or cancel them.
-        held: True from a restore or a forced recovery until `Group.release_tasks`.
+        held: True from a restore or a forced recovery until `Tasks.release`.
         overdue_seconds: The longest time for which a due task has been waiting for a slot, or directly behind
             the running task of its queue. Paused, held and unknown tasks are left out.
         size: The bytes that count towards the limit.
         max_size: That limit, at which a command that enqueues a task fails.
-        functions: The same for up to 256 functions, the paused ones first. It is empty until the upgrade from
-            mosaik 0.11 is complete.
+        functions: The same for up to 256 functions, the paused ones first.
     """
 
     waiting: int

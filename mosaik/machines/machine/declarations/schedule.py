@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from mosaik._util.validation import check_key
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.rows.store import (
     DEFINE,
@@ -53,7 +54,6 @@ from mosaik.state_machine.protocol.calls import Command
 _OVERHEAD: Final = 128
 #: The limit for one timer's command. An entry must have room for it next to a failure.
 MAX_TIMER_COMMAND: Final = 15 << 20
-_MAX_KEY: Final = 1024
 #: About 300 years, in seconds.
 MAX_DELAY: Final = 1e10
 #: The delay after a timer's first failure, and the longest one.
@@ -127,13 +127,6 @@ class TimerFailures(NamedTuple):
 
     error: str = ""
     attempts: int = 0
-
-
-def check_key(key: object, what: str = "key") -> str:
-    """Return a valid key, or raise `ConfigError`."""
-    if not isinstance(key, str) or len(key) > _MAX_KEY:
-        raise ConfigError(f"{what} must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
-    return str.__str__(key)  # A subclass of str may not survive a snapshot.
 
 
 def retry_delay_ms(failures: int, first_ms: int) -> int:

@@ -26,12 +26,12 @@ from typing import (
     overload,
 )
 
-from mosaik._util.validation import Seconds, seconds
+from mosaik._util.validation import Seconds, check_key, seconds
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import scope_of_function
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.running import active_runner
-from mosaik.machines.machine.declarations.schedule import MAX_DELAY, check_key, retry_delay_ms
+from mosaik.machines.machine.declarations.schedule import MAX_DELAY, retry_delay_ms
 from mosaik.machines.machine.tasks.cron import Cron, check_cron
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, new_id
 from mosaik.machines.machine.tasks.retry import Retry

@@ -26,6 +26,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
+from mosaik._util.validation import check_key
 from mosaik.errors import (
     ERROR_RESULTS,
     AdditionNotInForce,
@@ -49,7 +50,6 @@ from mosaik.machines.machine.declarations.schedule import (
     RetryTimer,
     Timer,
     TimerFailures,
-    check_key,
     failures_of,
     first_timer,
     operator_changes,

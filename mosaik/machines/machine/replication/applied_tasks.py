@@ -43,10 +43,10 @@ class AppliedTasks:
         self._paused = self._store.paused()
 
     async def reports(self, wanted: TaskFilter, limit: int) -> list[TaskReport]:
-        found = islice(self._matching(TaskStore(self._rows.fork()), wanted), limit)
+        found = islice(self.matching(TaskStore(self._rows.fork()), wanted), limit)
         return await run_in_thread(lambda: [*map(self._report, found)])
 
-    def _matching(self, store: TaskStore, wanted: TaskFilter) -> Iterator[TaskState]:
+    def matching(self, store: TaskStore, wanted: TaskFilter) -> Iterator[TaskState]:
         """Yield the tasks that a filter selects. It may read all, so use a fork and another thread."""
         start = 0 if wanted.after is None else wanted.after + 1
         tasks = store.failed() if wanted.state == "failed" and not start else store.all(start)
@@ -54,7 +54,7 @@ class AppliedTasks:
             tasks = filter(None, [store.find(wanted.id)])
         for task in tasks:
             is_named = wanted.function in (None, task.name) and wanted.key in (None, task.key)
-            if is_named and task.place >= start and wanted.state in (None, self._state(task)):
+            if is_named and task.place >= start and wanted.state in (None, self.state_of(task)):
                 yield task
 
     def _report(self, task: TaskState) -> TaskReport:
@@ -62,7 +62,7 @@ class AppliedTasks:
         return TaskReport(
             id=task.id,
             name=task.name,
-            state=self._state(task),
+            state=self.state_of(task),
             due_ms=task.due_ms,
             every_ms=task.every_ms,
             runs=task.runs,
@@ -79,7 +79,8 @@ class AppliedTasks:
             cursor=task.place,
         )
 
-    def _state(self, task: TaskState) -> str:
+    def state_of(self, task: TaskState) -> str:
+        """Return a task's `TaskReport.state`."""
         if task.is_running or task.phase is Phase.FAILED:
             return task.phase.name.lower()
         if task.name not in self._declared:
@@ -120,7 +121,7 @@ class AppliedTasks:
             self._first(it for it in store.periodic() if it.error and it.phase is not Phase.FAILED),
             self._first(it for it in upcoming if it.name not in self._declared),
             overdue,
-            self._first(it for it in upcoming if self._state(it) == "suspect"),
+            self._first(it for it in upcoming if self.state_of(it) == "suspect"),
         )
 
     def _functions(self, upcoming: list[TaskState]) -> Iterator[TaskFunctionReport]:
@@ -157,10 +158,11 @@ class AppliedTasks:
 
     def pause(self, function: str, *, is_paused: bool) -> list[object]:
         if function not in self._paused and not self._store.count_waiting(function):
-            self._require_declared(function)
+            self.require_declared(function)
         return [] if is_paused == (function in self._paused) else [PauseTasks(function, is_paused)]
 
-    def _require_declared(self, function: str) -> None:
+    def require_declared(self, function: str) -> None:
+        """Raise `ConfigError` if the code has no task with this name."""
         if function not in self._declared:
             names = ", ".join(sorted(self._declared)) or "none"
             raise ConfigError(f"the machine has no task {function!r}. Its tasks are: {names:.500}")
@@ -170,9 +172,9 @@ class AppliedTasks:
 
     async def _select(self, wanted: TaskFilter) -> list[list[str]]:
         store = TaskStore(self._rows.fork())
-        batches = await run_in_thread(_batches, store, self._matching(store, wanted))
+        batches = await run_in_thread(_batches, store, self.matching(store, wanted))
         if wanted.function is not None and not batches:
-            self._require_declared(wanted.function)
+            self.require_declared(wanted.function)
         return batches
 
 

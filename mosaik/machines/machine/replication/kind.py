@@ -5,6 +5,7 @@ from itertools import chain
 from typing import Final
 
 from mosaik._util.loops import run_in_thread
+from mosaik._util.validation import check_key
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
@@ -15,7 +16,6 @@ from mosaik.machines.machine.declarations.schedule import (
     CancelTimer,
     RetryTimer,
     Timer,
-    check_key,
     failed_timers_in,
     failures_of,
     timers_and_sequels,

@@ -143,13 +143,13 @@ async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed
     async with running(tmp_path, Ledger()) as group:
         await group.execute_many([Ledger.later(0, "a"), Ledger.later(2, "b")])
         assert (await anext(aiter(watch(group, "item", since=0)))).value == 2
-        (timer,) = await group.timers()
+        (timer,) = await group.timers.list()
         assert (timer.key, timer.error, timer.failures > 0) == ("a", "ZeroDivisionError", True)
         assert "command `divide` raised" in (await problems_of(group))["timer_failed"]
         await group.snapshot()
     async with running(tmp_path, Fixed()) as group:
         assert (await anext(aiter(watch(group, "item", since=1)))).value == 0
-        assert (await group.timers(), await problems_of(group)) == ([], {})
+        assert (await group.timers.list(), await problems_of(group)) == ([], {})
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["cancelled", "replaced"])
@@ -157,7 +157,7 @@ async def test_failed_timer_can_be_removed(tmp_path: Path, *, is_replaced: bool)
     async with running(tmp_path, Ledger()) as group:
         await group.execute(Ledger.later(0, "a"))
         await until(lambda: list(group._running.host.kind.failed_timers()))
-        await (group.execute(Ledger.later(3, "a")) if is_replaced else group.cancel_timer("a"))
+        await (group.execute(Ledger.later(3, "a")) if is_replaced else group.timers.cancel("a"))
         assert await problems_of(group) == {}
 
 

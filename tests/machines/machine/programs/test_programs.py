@@ -63,7 +63,7 @@ def _require_same_state(cluster: Cluster, rng: Random, model: Model, program: Pr
     async def read() -> tuple[str, set[str]]:
         (await group.query(Branch.first_gauge())).level = -1  # A result belongs to the caller.
         state = await group.query(Branch.describe())
-        return state, {each.key for each in await group.timers()}
+        return state, {each.key for each in await group.timers.list()}
 
     assert cluster.run(node, read()) == (model.describe(), model.timers), program
 

@@ -37,7 +37,7 @@ def deploy(**options: Any) -> Harness:
 
 
 async def run_next(harness: Harness) -> datetime:
-    (pending,) = harness.tasks()
+    (pending,) = harness.tasks.list()
     harness.advance(pending.delay)
     with suppress(ConnectionError):
         assert await harness.run_tasks_async(limit=1) == 1
@@ -79,9 +79,9 @@ async def test_one_run_makes_up_for_downtime_even_if_the_schedule_changes() -> N
     harness.restart(scheduled(cron="0 4 * * *"))
     assert [f"{await run_next(harness):%d %H}" for _ in range(2)] == ["01 03", "06 04"]
     harness.restart(scheduled(every=60))
-    assert [each.delay for each in harness.tasks()] == [60]
+    assert [each.delay for each in harness.tasks.list()] == [60]
     harness.restart(scheduled())
-    assert not harness.tasks()
+    assert not harness.tasks.list()
 
 
 @pytest.mark.parametrize("options", [{"every": 3600}, {"cron": "0 * * * *"}])

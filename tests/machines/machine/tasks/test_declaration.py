@@ -132,7 +132,7 @@ def test_pending_call_outlives_a_removal_a_new_name_and_a_new_argument() -> None
     harness = MachineHarness(Office)
     harness.execute(Office.add("a"))
     harness.restart(Bare)
-    assert (harness.run_tasks(), len(harness.tasks())) == (0, 1)
+    assert (harness.run_tasks(), len(harness.tasks.list())) == (0, 1)
     harness.restart(Later)
     harness.run_tasks()
     assert harness.machine.finished == ["aa"]
@@ -151,9 +151,9 @@ def test_period_follows_the_code() -> None:
     harness = MachineHarness(Ticking)
     harness.advance(1)
     harness.restart(Faster)
-    assert [it.delay for it in harness.tasks()] == [2]
+    assert [it.delay for it in harness.tasks.list()] == [2]
     harness.restart(Office)
-    assert not harness.tasks()
+    assert not harness.tasks.list()
 
 
 def test_harness_runs_tasks_on_request_and_keeps_a_failed_one() -> None:
@@ -161,12 +161,12 @@ def test_harness_runs_tasks_on_request_and_keeps_a_failed_one() -> None:
     SCRIPT.bodies["a"] = refuse
     id = harness.execute(Office.add("a", after=60))
     for delay in 60, 1, 2:
-        assert [it[:4] for it in harness.tasks()] == [("job", {"label": "a"}, id, delay)]
+        assert [it[:4] for it in harness.tasks.list()] == [("job", {"label": "a"}, id, delay)]
         assert harness.run_tasks() == 0
         harness.advance(delay)
         with pytest.raises(ConnectionError):
             harness.run_tasks()
-    assert [it.failures for it in harness.tasks(failed=True)] == [3]
+    assert [it.failures for it in harness.tasks.list(state="failed")] == [3]
 
 
 def give_up(run: TaskRun) -> None:
@@ -180,7 +180,7 @@ async def test_rejection_or_a_result_that_is_no_command_is_not_retried(body: Any
     harness.execute(Office.add("a"))
     with pytest.raises((Rejected, CodecError), match=r"no such address|a value of type str"):
         await harness.run_tasks_async()
-    assert (harness.tasks(), len(harness.tasks(failed=True))) == ([], 1)
+    assert [it.state for it in harness.tasks.list()] == ["failed"]
 
 
 @pytest.mark.slow
@@ -209,7 +209,7 @@ def test_duplicate_key_without_a_caller_fails_the_task_or_timer() -> None:
     harness.execute(Office.add_all(["a", "b"]))
     with pytest.raises(DuplicateKey):
         harness.run_tasks()
-    assert [it.arguments for it in harness.tasks(failed=True)] == [{"label": "b"}]
+    assert [it.arguments for it in harness.tasks.list(state="failed")] == [{"label": "b"}]
     for _ in range(2):
         with pytest.raises(DuplicateKey):
             harness.advance(1)
@@ -224,4 +224,4 @@ def test_task_that_returns_a_retired_command_is_kept() -> None:
     harness.execute(Office.add("a"))
     with pytest.raises(CodecError, match="retired"):
         harness.run_tasks()
-    assert harness.tasks(failed=True)
+    assert harness.tasks.list(state="failed")

@@ -230,7 +230,7 @@ def test_failed_command_is_retried_without_its_function_or_on_failure() -> None:
             bank.run_tasks()
         bank.advance(1)
         bank.restart()
-    assert (bank.run_tasks(), bank.retry_failed_tasks("pay"), bank.run_tasks()) == (0, 1, 1)
+    assert (bank.run_tasks(), bank.tasks.retry(function="pay"), bank.run_tasks()) == (0, 1, 1)
     assert (SCRIPT.labels, bank.machine.finished) == (["a"], ["paid"])
 
 
@@ -238,13 +238,13 @@ def test_on_failure_is_not_applied_if_the_function_has_returned_no_command() -> 
     bank = ordered("a receipt")
     with pytest.raises(CodecError):
         bank.run_tasks()
-    assert (bank.machine.finished, bank.cancel_tasks("pay")) == ([], 1)
+    assert (bank.machine.finished, bank.tasks.cancel(function="pay")) == ([], 1)
 
 
 @pytest.mark.parametrize("error", [Rejected("declined"), TimeoutError()])
 def test_harness_applies_on_failure_once_the_function_is_resumed(error: Exception) -> None:
     bank = ordered(error)
-    assert (bank.pause_tasks("pay"), bank.run_tasks(), bank.resume_tasks("pay")) == (True, 0, True)
+    assert (bank.tasks.pause("pay"), bank.run_tasks(), bank.tasks.resume("pay")) == (True, 0, True)
     with pytest.raises(type(error)):
         bank.run_tasks()
     (text,) = bank.machine.finished
@@ -264,9 +264,9 @@ def test_failed_command_of_a_periodic_task_is_kept_beyond_its_period() -> None:
         with pytest.raises(KeyError):
             bank.run_tasks()
     bank.advance(1)
-    assert (bank.run_tasks(), bank.retry_failed_tasks(), bank.run_tasks()) == (1, 1, 1)
+    assert (bank.run_tasks(), bank.tasks.retry(state="failed"), bank.run_tasks()) == (1, 1, 1)
     assert bank.machine.finished == ["day 2", "day 1"]
-    assert [each.delay for each in bank.tasks()] == [10]
+    assert [each.delay for each in bank.tasks.list()] == [10]
 
 
 def start_tick(log: Log, period_ms: int = 1000) -> FinishRun:

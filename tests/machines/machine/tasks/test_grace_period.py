@@ -121,7 +121,7 @@ async def test_stop_of_all_hands_over_a_task_that_outlasts_the_period(nodes: Nod
     nodes[:] = await start_slow_task(nodes, task_grace_period=0.2)
     await stop_of_all(nodes)
     await until(lambda: len(SCRIPT.runs) == 2)
-    assert [(it.runs, it.lost_runs) for it in await nodes[1].group.tasks()] == [(2, 0)]
+    assert [(it.runs, it.lost_runs) for it in await nodes[1].group.tasks.list()] == [(2, 0)]
 
 
 @pytest.mark.slow
@@ -145,7 +145,7 @@ async def test_rejection_during_the_wait_is_final(nodes: Nodes) -> None:
     await node.group.execute(Office.add("a"))
     await until(lambda: SCRIPT.runs)
     group = await node.restart(Office())
-    assert [(it.state, it.runs) for it in await group.tasks()] == [("failed", 1)]
+    assert [(it.state, it.runs) for it in await group.tasks.list()] == [("failed", 1)]
 
 
 async def test_stop_hands_over_a_command_that_waits_for_the_rollout(nodes: Nodes) -> None:

@@ -48,7 +48,7 @@ async def group() -> AsyncIterator[AnyGroup]:
 
 
 async def notes_when_done(group: AnyGroup) -> list[str]:
-    while tasks := await group.tasks():
+    while tasks := await group.tasks.list():
         assert not tasks[0].error, tasks[0].error_frames
         await asyncio.sleep(0.05)
     return await group.query(Studio.noted())
@@ -76,10 +76,10 @@ def test_harness_runs_calls_in_one_child_and_ends_it() -> None:
 @pytest.mark.slow
 def test_child_knows_its_instant_asks_for_a_delay_and_crashes_into_on_failure() -> None:
     harness = MachineHarness(NightlyStudio)
-    harness.advance(harness.tasks()[0].delay)
+    harness.advance(harness.tasks.list()[0].delay)
     with pytest.raises(Retry):
         harness.run_tasks()
-    assert harness.tasks()[0].delay == 77
+    assert harness.tasks.list()[0].delay == 77
     harness.advance(77)
     with pytest.raises(ChildProcessError):
         harness.run_tasks()
@@ -103,9 +103,9 @@ def test_machine_that_a_child_cannot_import_is_refused() -> None:
 async def test_crash_and_errors_fail_only_their_own_runs(group: AnyGroup) -> None:
     for what in ("crash", "raise", "reject", "text"):
         await group.execute(Studio.order(what))
-    while not all(each.error for each in await group.tasks()):
+    while not all(each.error for each in await group.tasks.list()):
         await asyncio.sleep(0.05)
-    tasks = await group.tasks()
+    tasks = await group.tasks.list()
     assert [(it.state, it.error.partition(":")[0], it.lost_runs) for it in tasks] == [
         ("scheduled", "ChildProcessError", 0),
         ("scheduled", "HttpError", 0),
@@ -133,7 +133,7 @@ async def test_child_continues_the_trace_and_ends_with_its_group(group: AnyGroup
 @pytest.mark.slow
 async def test_timeout_frees_the_only_slot_for_the_retry(group: AnyGroup) -> None:
     await group.execute(Studio.order("overrun"))
-    while not (failed := await group.tasks(failed=True)):
+    while not (failed := await group.tasks.list(state="failed")):
         await asyncio.sleep(0.05)
     assert (failed[0].runs, failed[0].error[:12]) == (2, "TimeoutError")
 
@@ -145,7 +145,7 @@ async def test_cancellation_kills_the_child_and_what_it_started(
 ) -> None:
     added = await group.execute(Studio.start_hanging(f"{tmp_path}/pids"))
     pids = await hanging_processes(tmp_path / "pids")
-    await group.cancel_task(added.result)
+    await group.tasks.cancel(id=added.result)
     await until(lambda: not running(pids))
 
 
@@ -205,10 +205,10 @@ if __name__ == "__main__":
         builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
         with builder.with_state_machine(Own()).join() as group:
             group.execute(Own.note("online"))
-            assert group.pause_tasks("hang")
+            assert group.tasks.pause("hang")
             group.execute(Own.start_hanging(f"{sys.argv[1]}.never"))
-            assert group.cancel_tasks("hang") == 1
-            assert group.resume_tasks("hang")
+            assert group.tasks.cancel(function="hang") == 1
+            assert group.tasks.resume("hang")
             group.execute(Own.start_hanging(sys.argv[1]))
             time.sleep(300)
 """

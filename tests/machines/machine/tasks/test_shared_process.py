@@ -53,7 +53,7 @@ async def test_snapshot_and_retry_work_while_tasks_fill_the_default_executor(nod
         await until(lambda: SCRIPT.runs)
         async with asyncio.timeout(20):
             await node.group.snapshot()
-            await node.group.retry_failed_tasks()
+            await node.group.tasks.retry(state="failed")
     finally:
         release.set()
 

@@ -122,7 +122,7 @@ async def cancelled_thread_keeps_its_queue_until_its_timeout(_: World, nodes: No
     try:
         await node.group.execute(Office.add_all(["chore", "next"], "q"))
         await until(lambda: SCRIPT.runs)
-        await node.group.cancel_task(SCRIPT.runs[0][1].id)
+        await node.group.tasks.cancel(id=SCRIPT.runs[0][1].id)
         await leave_time(1)
         assert SCRIPT.labels == ["chore"]
         await leave_time(4)
