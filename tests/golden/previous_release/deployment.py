@@ -5,6 +5,7 @@ import re
 import sys
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, chdir, suppress
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -109,12 +110,10 @@ class Deployment:
 
     async def wait_for_protocol(self, version: int) -> None:
         """Wait until every member has applied, in both groups, the record that all speak a version."""
-        for operator in self.operators:
-            group = (await operator.status()).group[:10]
-            for node in self.cluster:
-                await _wait_for_line(
-                    node, group, f"every member speaks protocol version {version} "
-                )
+        for machine, node in product(("Ledger", "KeyValue"), self.cluster):
+            await _wait_for_line(
+                node, f"{machine}: every member speaks protocol version {version} "
+            )
 
     def _assert_no_protocol_is_recorded_early(self) -> None:
         common = min(each.protocols.highest for each in self._members.values())
@@ -146,7 +145,7 @@ class Deployment:
         await self._ask_clients("pause")
         await self._ask_clients("listen", senders=len(self._clients))
         self._leaders.add(str(self._members[leader].source))
-        timers = {each.key for each in await self.operators[0].timers(limit=1000)}
+        timers = {each.key for each in await self.operators[0].timers.list(limit=1000)}
         assert timers >= self._leaders, f"the leader lacks the timer {self._leaders - timers}"
         await self._assert_states_agree()
         await self._assert_digests_agree()
