@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from msgspec.structs import replace
 
-from mosaik import Operator
+from mosaik import Digest, Operator
 from mosaik.admin.rebind import rebind_store
-from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
+from mosaik.errors import ConfigError, GroupMismatch, GroupTerminated, VersionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.config import Observer
 from mosaik.schema.recorded import call_defaults_of
 from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.groups.upgrades.releases import attribute, field, method, release
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import V1, Node, Nodes
 from tests.groups.upgrades.test_additions import NOTED, OLD, STORE_NOTE, lead, read, revision, run
 from tests.waiting import until
 
@@ -113,6 +113,33 @@ async def test_rebind_keeps_the_defaults_of_arguments(tmp_path: Path, has_grown:
         await until(lambda: applier.code.describes(applier.machine_record))
         record = applier.machine_record
     assert [*call_defaults_of(record).values()] == ([b"\x01"] if has_grown else [])
+
+
+async def test_machine_continues_an_unused_log_of_a_state_machine(tmp_path: Path) -> None:
+    node = tmp_path / "node"
+    await rebind(node, EDITED, V1)
+    assert await state_of_unused(node) == "(20, 2)"
+
+
+async def state_of_unused(node: Path) -> str:
+    async with running(node, EDITED()) as group:
+        await group.execute(EDITED.run("self.orders['a'] = Order(1)"))
+        assert group._running.host.applier.machine_record.is_of_machine
+        state: str = await group.query(EDITED.read("self.limit, self.sold"))
+        return state
+
+
+async def test_machine_refuses_the_log_of_a_state_machine_with_its_signature(
+    tmp_path: Path,
+) -> None:
+    class Namesake(V1):
+        def signature(self) -> Digest:
+            return cast("Digest", EDITED().signature())
+
+    async with running(tmp_path, Namesake()):
+        pass
+    with pytest.raises(GroupTerminated, match="a plain StateMachine has recorded the schema"):
+        await state_of_unused(tmp_path)
 
 
 def returns_true(_: object) -> bool:

@@ -260,6 +260,14 @@ def failed_tasks_count_towards_the_limit(log: Log) -> None:
     assert [*log.tasks] == ["a"]
 
 
+def pause_may_precede_the_first_task(log: Log) -> None:
+    assert log.append(PauseTasks("job", is_paused=True)) is None
+    log.append(Office.add("a"))
+    assert log.start() == []
+    log.append(PauseTasks("job", is_paused=False))
+    assert log.start() == ["a"]
+
+
 RULES: Final[dict[Callable[[Log], None], Change]] = {
     command_without_effect_leaves_no_task: edits(
         lifecycle.requested_changes, "store.undo()", "store.changes"
@@ -294,6 +302,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
         lifecycle._next_period, "missed + 1", "1"
     ),
     failed_tasks_count_towards_the_limit: returns(TaskStore.size, 0),
+    pause_may_precede_the_first_task: skips(TaskStore.pause),
 }
 
 
