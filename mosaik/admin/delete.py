@@ -1,13 +1,14 @@
 """Delete a stopped node's store. Its snapshots and the data directory's manifest stay."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from mosaik.admin.inspect import StoreReport, inspect_store
 from mosaik.admin.node_store import node_store_url
 from mosaik.errors import StorageLocked, StorageMismatch, StorageUnavailable
-from mosaik.storage.data_dir.manifest import Manifest, same_location
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import deleting_storage
 
@@ -33,7 +34,11 @@ def delete_store(
         raise
     except (StorageMismatch, StorageUnavailable) as error:
         report = StoreReport(url="", corruption=str(error))
-    entries = Manifest(data_dir.absolute()).entries() if data_dir is not None else []
+    entries: list[ManifestEntry] = []
+    with suppress(
+        StorageMismatch
+    ):  # No node of this release runs on a directory of an earlier format.
+        entries = Manifest(data_dir.absolute()).entries() if data_dir is not None else []
     with deleting_storage(url, data_dir=data_dir) as deletion:
         is_current = any(
             same_location(each.url, deletion.url) for each in entries if not each.reset

@@ -312,6 +312,8 @@ def restore_store(
     paths = dict.fromkeys(groups, backup) if isinstance(backup, Path) else backup
     plans = {each.header.identity.group: each for each in rewinds}
     require_file_owner(url, data_dir=data_dir)
+    if data_dir is not None:
+        Manifest(data_dir).entries()  # This refuses an earlier format before anything is written.
     files = SnapshotFiles(url, data_dir, snapshots)
     with_snapshot = [header for header in contents.logs if header.snapshot is not None]
     for header in with_snapshot:

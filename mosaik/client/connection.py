@@ -47,6 +47,7 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.old_release import IF_OLD
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -294,7 +295,7 @@ async def authenticate(
             proof, claims = prove(key, link, secret.peer, network, by_client=True), b""
         signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
         hint = key_hint(key.lineage, link)
-        hello = Hello(proof, signature, version, entry.raw, hint, claims, adapts=True)
+        hello = Hello(proof, signature, version, entry.raw, hint, claims)
         link.send(hello_codec.encode(hello))
         answer = await _receive_answer(link, address, answers, key)
         if isinstance(key, Credential):
@@ -348,7 +349,7 @@ async def _receive_answer(
         if error.code == CloseReason.INVALID_PROTOCOL:
             raise DialError(
                 f"{address} has joined no group, or its version of mosaik does not speak "
-                f"{link.protocol}"
+                f"{link.protocol}. {IF_OLD}"
             ) from error
         raise DialError(f"{address} closed the connection: {error.reason}") from error
 

@@ -511,7 +511,6 @@ class Group(Generic[C, Q, R]):
 
         Raises:
             ConfigError: The machine does not support snapshots, or the node has no snapshot store.
-            VersionNotInForce: Some member runs mosaik 0.11.
             Offline: The group has no leader, and the purge has not begun.
             OutcomeUnknown: It may have begun. Calling this again is safe.
             GroupTerminated: The group has ended on this node, or this handle is closed.
@@ -633,7 +632,6 @@ class Group(Generic[C, Q, R]):
         Raises:
             ConfigError: The resulting values are invalid as a whole, ``max_voters`` is below the
                 number of voters, or ``election_timeout`` is below 0.1 s and below the declared value.
-            VersionNotInForce: ``read_lease`` is turned on before every member runs mosaik 0.11.
             OutcomeUnknown: No leader committed the change in time. Repeating the call is safe.
         """
         self._require_writable()

@@ -9,10 +9,8 @@ from typing import Final
 
 from mosaik.errors import StorageMismatch
 
-#: The protocols with which old clients, operators and consumers dial. A node accepts them only to refuse.
-OLD_CLIENT_PROTOCOL: Final = "mosaik/clients/2"
-OLD_OPERATOR_PROTOCOL: Final = "mosaik/operator/2"
-OLD_STREAM_PROTOCOL: Final = "mosaik/streams/2"
+#: The protocols with which old clients, operators and consumers dial.
+OLD_PROTOCOLS: Final = ("mosaik/clients/2", "mosaik/operator/2", "mosaik/streams/2")
 #: The highest version of the bond protocol that an old peer speaks.
 OLD_BOND_VERSION: Final = 7
 
@@ -23,6 +21,19 @@ _STEPS: Final = (
     "`mosaik log restore --new-cluster`. Give every member a new data directory and a new store, and keep "
     f"the old ones as the way back. {_GUIDE}"
 )
+#: What an old peer and an old client are told. The reason for closing a link is cut at 256 bytes.
+OLD_PEER: Final = (
+    "mosaik 0.12 and earlier cannot be upgraded member by member. Stop all, back up, run `mosaik log "
+    f"convert`, restore. {_GUIDE}"
+)
+OLD_CLIENT: Final = (
+    "this node does not serve mosaik 0.12 or earlier. Install the node's release of mosaik for this client, "
+    f"command or consumer. {_GUIDE}"
+)
+#: Follows an error that an old node causes too. Such a node does not name its release.
+IF_OLD: Final = f"If it runs mosaik 0.12 or earlier, its data must be converted. {_GUIDE}"
+#: Follows the error for a store in a layout that hides its format.
+IF_OLD_DATA: Final = f"If mosaik 0.12 or earlier wrote it: {_STEPS}"
 
 
 def old_data_error(what: str, url: str = "") -> StorageMismatch:

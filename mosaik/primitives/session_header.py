@@ -18,8 +18,8 @@ offset  size  field
 All integers are big-endian. The headers of commands that are sent together differ only in their last
 byte, so replicas handle them as one `SessionRun` and parse only the first.
 
-Operation 5 belongs to no session. Its numbers are 0, and an encoded `Access` follows them. Operation 8,
-which is new in 0.12, has a step of a purge there.
+Operations 5 and 8 belong to no session, so their numbers are 0. An encoded `Access` follows those of
+operation 5, and a step of a purge those of operation 8.
 
 The member that serves a client with a credential puts a *stamp* before each of its payloads, with or
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.

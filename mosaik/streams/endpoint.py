@@ -28,6 +28,7 @@ from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, Str
 from mosaik.groups.key_uses import KeyUse, KeyUses
 from mosaik.groups.results import Watch
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.old_release import IF_OLD
 from mosaik.primitives.peer import PeerEntry
 from mosaik.streams.settings import Settings
 from mosaik.streams.stats import ChannelStats, StreamStats
@@ -280,6 +281,8 @@ class Channel(ABC):
         code, reason = close_reason(error)
         if isinstance(error.__cause__, InvalidTicket):
             reason += f": {error.__cause__.reason}"
+        if code == CloseReason.INVALID_PROTOCOL:
+            reason += f". {IF_OLD}"
         if code not in _ORDERLY:
             self._endpoint.errors += 1
             if reason != self.error:

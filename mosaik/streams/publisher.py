@@ -200,8 +200,6 @@ class Publisher(Endpoint):
             del closed[next(iter(closed))]
 
     def _previous_for(self, request: wire.Subscribe) -> bytes:
-        if request.incarnation.startswith(self._incarnation):  # A resumed channel keeps its token.
-            return request.incarnation[wire.INCARNATION_SIZE :]
         incarnation, closed_at = self._previous
         has_existed = request.incarnation or request.age > self.node.loop.time() - closed_at
         return incarnation if has_existed else b""
@@ -224,8 +222,10 @@ class Publisher(Endpoint):
             self._check(request)
             outlet.position = self._start_of(request)
             proof = key.proof(name, link.binding, by_producer=True)
-            incarnations = self._incarnation + self._previous_for(request)
-            link.send(wire.ACCEPT.encode(wire.Accept(proof, incarnations, outlet.position)))
+            accept = wire.Accept(
+                proof, self._incarnation, outlet.position, self._previous_for(request)
+            )
+            link.send(wire.ACCEPT.encode(accept))
             link.limit_frames(wire.FROM_CONSUMER.limit)
             self._outlets.append(outlet)
             await outlet.serve(link)
@@ -253,7 +253,7 @@ class Publisher(Endpoint):
 
     def _start_of(self, request: wire.Subscribe) -> int:
         self._seal()
-        if not request.incarnation.startswith(self._incarnation):
+        if request.incarnation != self._incarnation:
             # A consumer that was waiting before the first item misses nothing unnoticed.
             was_waiting = (
                 request.incarnation or request.age > time.monotonic() - self._first_sent_at

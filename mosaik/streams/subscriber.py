@@ -302,8 +302,7 @@ class _Inlet(Channel):
         await self.authorize()  # The entry may have changed during the handshake.
         if accept.incarnation != self._incarnation:
             self._on_vanished()
-            previous = accept.incarnation[wire.INCARNATION_SIZE :]
-            if previous != self._incarnation[: wire.INCARNATION_SIZE] or unreached > 1:
+            if accept.previous != self._incarnation or unreached > 1:
                 self.on_missed_producer()
             self._incarnation = accept.incarnation
             self.position = self._head = accept.position

@@ -5,9 +5,6 @@ reason. Then the producer sends `ItemBatch` and `Progress`, and the consumer sen
 
 A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid
 within one *incarnation*: a random id that each new producer chooses.
-
-In `Accept`, that id is followed by the id of the node's previous producer of the stream, if the consumer
-existed when that one closed. A consumer whose last producer was another has missed at least one.
 """
 
 from typing import Annotated, Final
@@ -62,11 +59,16 @@ class Subscribe(_Message, frozen=True):
 
 
 class Accept(_Message, frozen=True):
-    """The producer's proof, and the position at which the channel starts."""
+    """The producer's proof, and the position at which the channel starts.
+
+    ``previous`` is the incarnation of the node's previous producer of the stream, if the consumer existed
+    when that one closed. A consumer whose last producer was another has missed at least one.
+    """
 
     proof: _Token
     incarnation: _Token
     position: _Count
+    previous: _Token = b""
 
 
 class ItemBatch(_Message, frozen=True, tag=0):

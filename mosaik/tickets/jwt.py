@@ -302,7 +302,7 @@ class Jwt:
 
 def _signature_fields(key: VerifyingKey) -> tuple[str | bytes, ...]:
     # The kid decides which tokens a key is tried on. A key without one adds no field, because that
-    # would change the ids of the groups that 0.9.0 created.
+    # would change the ids of existing groups.
     fields = (key.algorithm, bytes(key.fingerprint))
     return fields if key.kid is None else (*fields, key.kid)
 

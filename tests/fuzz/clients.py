@@ -28,7 +28,6 @@ CODECS: Final[tuple[Codec[Any], ...]] = (
     wire.hello_codec,
     wire.answer_codec,
     wire.requests_codec,
-    wire.traced_requests_codec,
     wire.replies_codec,
     wire.event_page_codec,
     operator_protocol.greeting_codec,

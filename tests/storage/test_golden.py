@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import gzip
 import shutil
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
 from operator import attrgetter
 from pathlib import Path
 
 import msgspec
 import pytest
 
+from examples.journal import Journal
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
-from mosaik.storage import list_backends, open_storage
+from mosaik.storage import Store, list_backends, open_storage
 from mosaik.storage.store.format import metadata
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 from tests.storage.golden.make import (
@@ -31,9 +32,13 @@ from tests.storage.support import entries
 from tests.storage.support import identity as log_identity
 
 PROBLEMS = {backend.scheme: backend.problem for backend in list_backends()}
+#: The last release whose stores are refused.
+OLD = CURRENT.with_name("release-0.12")
+RELEASES = sorted({CURRENT, *CURRENT.parent.glob("release-*")} - {OLD})
+REFUSAL = r"written by mosaik 0\.12 or earlier.*`mosaik log convert`"
 
 
-@pytest.fixture(params=sorted({CURRENT, *CURRENT.parent.glob("release-*")}), ids=attrgetter("name"))
+@pytest.fixture(params=RELEASES, ids=attrgetter("name"))
 def release(request: pytest.FixtureRequest) -> Path:
     return Path(request.param)
 
@@ -64,6 +69,15 @@ def assert_expected_contents(golden: Path, url: str, data_dir: Path | None = Non
         assert found == expected
 
 
+@contextmanager
+def server_with(golden: Path, name: str) -> Generator[ServerUnderTest]:
+    statements = gzip.decompress((golden / f"{name}.sql.gz").read_bytes()).decode().split(";\n")
+    with closing(ServerUnderTest(KINDS[name], *find_or_skip(KINDS[name]))) as server:
+        for statement in statements:
+            server.execute(statement)
+        yield server
+
+
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_golden_store_opens_with_expected_contents(
     backend: str, golden: Path, tmp_path: Path
@@ -77,28 +91,58 @@ def test_golden_store_opens_with_expected_contents(
 @pytest.mark.slow
 @pytest.mark.parametrize("name", KINDS)
 def test_golden_rows_on_a_server_open_with_expected_contents(name: str, golden: Path) -> None:
-    dump = golden / f"{name}.sql.gz"
-    if name == "mysql" and not dump.exists():
-        pytest.skip("this release did not support MySQL")
-    statements = gzip.decompress(dump.read_bytes()).decode().split(";\n")
-    with closing(ServerUnderTest(KINDS[name], *find_or_skip(KINDS[name]))) as server:
-        for statement in statements:
-            server.execute(statement)
+    with server_with(golden, name) as server:
         assert_expected_contents(golden, place_on_server(server))
+
+
+@pytest.mark.parametrize("release", [OLD], ids=["0.12"])
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_store_of_0_12_is_refused_with_its_files_unchanged(
+    backend: str, golden: Path, tmp_path: Path
+) -> None:
+    if problem := PROBLEMS.get(backend, "not registered"):
+        pytest.skip(problem)
+    shutil.copytree(golden, tmp_path, dirs_exist_ok=True)
+    # RocksDB replaces its manifest and its empty write-ahead log whenever it opens.
+    patterns = "sqlite.db*", "lmdb/*", "rocksdb/*.sst", "rocksdb/mosaik.*"
+    before = {path: path.read_bytes() for each in patterns for path in tmp_path.glob(each)}
+    with pytest.raises(StorageMismatch, match=REFUSAL):
+        open_storage(backend, peer=PEER, data_dir=tmp_path)
+    assert {path: path.read_bytes() for path in before} == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [OLD], ids=["0.12"])
+@pytest.mark.parametrize("name", KINDS)
+def test_rows_of_0_12_on_a_server_are_refused(name: str, golden: Path) -> None:
+    with server_with(golden, name) as server, pytest.raises(StorageMismatch, match=REFUSAL):
+        open_storage(place_on_server(server), peer=PEER)
 
 
 def test_store_of_an_older_format_is_refused_and_left_untouched(
     durable_backend: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    check_older_format(
+        lambda: open_storage(durable_backend, peer=PEER, data_dir=tmp_path), monkeypatch
+    )
+
+
+def test_third_party_store_of_an_older_format_is_refused_and_left_untouched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check_older_format(lambda: open_storage(Journal(str(tmp_path / "log")), peer=PEER), monkeypatch)
+
+
+def check_older_format(open_store: Callable[[], Store], monkeypatch: pytest.MonkeyPatch) -> None:
     ours, current = log_identity(peer=PEER), metadata.FORMAT
-    monkeypatch.setattr(metadata, "FORMAT", 1)
-    with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
+    monkeypatch.setattr(metadata, "FORMAT", 2)
+    with closing(open_store()) as store:
         store.log(ours).append(entries(3))
     monkeypatch.setattr(metadata, "FORMAT", current)
-    with pytest.raises(StorageMismatch, match="has format 1"):
-        open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
-    monkeypatch.setattr(metadata, "FORMAT", 1)
-    with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
+    with pytest.raises(StorageMismatch, match=REFUSAL):
+        open_store()
+    monkeypatch.setattr(metadata, "FORMAT", 2)
+    with closing(open_store()) as store:
         assert store.log(ours).get_range(1, 3) == entries(3)
 
 

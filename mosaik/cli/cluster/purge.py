@@ -23,7 +23,6 @@ _CONSEQUENCES: Final = (
     "  - the history and all events so far; a watcher that is behind gets Compacted",
     "  - restores to earlier points, except from backups that you have already taken",
     "  - cached results; a repeated command gets ResultUnavailable, and is not applied again",
-    "  - the way back to mosaik 0.11, which cannot read the snapshots of a purged group",
 )
 _PAUSE: Final = (
     "commands will wait while a voter rewrites its files, because the others are no majority"

@@ -38,6 +38,7 @@ from mosaik.groups.config import GroupConfig
 from mosaik.groups.key import GroupKey, KeyRing
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import Schema
+from mosaik.primitives.old_release import OLD_BOND_VERSION, OLD_PEER
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
@@ -147,10 +148,12 @@ class Handshake:
         if version is None:
             ours = self._versions
             older = self._me if ours.highest < theirs.highest else link.remote
+            is_old = theirs.highest <= OLD_BOND_VERSION
+            remedy = OLD_PEER if is_old else f"upgrade mosaik on {older.short}"
             raise HandshakeFailed(
                 CloseReason.INCOMPATIBLE_VERSION,
                 f"no common protocol version: {self._me.short} speaks {ours} and "
-                f"{link.remote.short} speaks {theirs}; upgrade mosaik on {older.short}",
+                f"{link.remote.short} speaks {theirs}; {remedy}",
             )
         return version
 

@@ -71,6 +71,7 @@ from mosaik.groups.bonds.wire import (
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.old_release import IF_OLD
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
@@ -393,8 +394,9 @@ class Mesh:
                 link.close(error.code, str(error))
         except (NetworkError, TimeoutError) as error:
             code = error.code if isinstance(error, LinkClosed) else None
+            why = f"{error}. {IF_OLD}" if code == CloseReason.INCOMPATIBLE_VERSION else error
             _log_failure(
-                code, "%s: no bond with %s at %r: %s", self._config, peer.short, address, error
+                code, "%s: no bond with %s at %r: %s", self._config, peer.short, address, why
             )
             if code in _NOT_A_MEMBER:
                 self._disproved[peer] = listed

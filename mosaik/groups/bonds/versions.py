@@ -32,7 +32,5 @@ class VersionRange(NamedTuple):
         return f"{self.lowest} to {self.highest}"
 
 
-#: The range of a peer that states none.
-FIRST: Final = VersionRange(1, 1)
 #: The range of this release.
 SUPPORTED: Final = VersionRange(8, 8)

@@ -7,7 +7,7 @@ from msgspec import Meta
 
 from mosaik.consensus import Envelope
 from mosaik.encoding.codec import Codec, PlainCodec
-from mosaik.groups.bonds.versions import FIRST, VersionRange
+from mosaik.groups.bonds.versions import VersionRange
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
@@ -70,8 +70,8 @@ class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
     group: _Id
     proof: _Proofs
     entry: _Entry
-    own_group: _Id | None = None
-    versions: VersionRange = FIRST
+    own_group: _Id | None
+    versions: VersionRange
     machine: MachineInfo = MachineInfo()
 
 
@@ -161,18 +161,16 @@ class Raft(_Message, frozen=True, tag=6):
 
 
 class Forward(_Message, frozen=True, tag=7):
-    """A batch of encoded commands for the leader of ``term`` in the cluster ``cluster_id``."""
+    """A batch of encoded commands for the leader of ``term`` in the cluster ``cluster_id``.
+
+    ``offers`` has their trace contexts; see `mosaik.groups.tracing`.
+    """
 
     token: int
     cluster_id: _Id
     term: int
     payloads: Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=512)]
-
-
-class TraceOffers(_Message, frozen=True, tag=70):
-    """The trace contexts for the next `Forward`, from version 6 on; see `mosaik.groups.tracing`."""
-
-    offers: bytes
+    offers: bytes = b""
 
 
 class ForwardAccepted(_Message, frozen=True, tag=8):
@@ -280,15 +278,18 @@ class UpgradeRequest(_Message, frozen=True, tag=30):
 
 
 class UpgradeReply(_Message, frozen=True, tag=31):
-    """The leader's reply to an `UpgradeRequest`. A ``refusal`` ends the call.
-
-    From version 7 on, one without a ``call`` says why the sender's last upgrade has failed, for the status.
-    """
+    """The leader's reply to an `UpgradeRequest`. A ``refusal`` ends the call."""
 
     call: Annotated[bytes, Meta(max_length=16)]
     in_force: MachineVersion
     is_underway: bool
     refusal: Annotated[str, Meta(max_length=4096)]
+
+
+class UpgradeFailure(_Message, frozen=True, tag=33):
+    """Why the sender's last upgrade has failed, for the status. It is empty once that no longer holds."""
+
+    summary: Annotated[str, Meta(max_length=4096)]
 
 
 class Declaration(_Message, frozen=True, tag=32):
@@ -370,7 +371,6 @@ BondMessage = (
     | KeyProofs
     | Raft
     | Forward
-    | TraceOffers
     | ForwardAccepted
     | ForwardRefused
     | RepairRequest
@@ -378,6 +378,7 @@ BondMessage = (
     | Receiving
     | UpgradeRequest
     | UpgradeReply
+    | UpgradeFailure
     | Declaration
     | SnapshotMessage
     | SnapshotPoint

@@ -162,11 +162,7 @@ class ClientAcceptor:
         if entry.peer != link.remote or entry.network != network:
             raise CodecError("the entry belongs to another peer or another network")
         refusal: Refusal | None
-        if not hello.adapts:
-            # A client does not retry after this cause.
-            reason = "the client runs mosaik 0.10; upgrade it to 0.11.0"
-            refusal = Refusal(proved.proof, RefusalCause.MACHINE, reason)
-        elif link.protocol == OPERATOR_PROTOCOL:
+        if link.protocol == OPERATOR_PROTOCOL:
             refusal = self._admit_operator(link, proved, entry, groups)
         else:
             refusal = self._admit_client(link, proved, entry, groups, hello)

@@ -42,9 +42,16 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
         return None
     stores = [f"{without_secrets(each.url)} (up to index {each.last_index})" for each in logs]
     url = without_secrets(logs[0].url)
-    return UnexpectedStore(
+    problem = (
         "not bootstrapping a second cluster, because the database already holds this group's log in "
-        f"{format_some(stores)}. {_ADVICE} run `mosaik log backup {quote(url)} old.backup`, and then, "
+        f"{format_some(stores)}"
+    )
+    if logs[0].refusal:
+        return UnexpectedStore(
+            f"{problem}, and {logs[0].refusal}", expected=url, found="an empty log"
+        )
+    return UnexpectedStore(
+        f"{problem}. {_ADVICE} run `mosaik log backup {quote(url)} old.backup`, and then, "
         "with one node's configured URL and an empty DIR, "
         "`mosaik log restore old.backup URL --data-dir DIR --new-cluster`. To discard the data instead, "
         f"run `mosaik log reset {quote(url)} --group {short(logs[0].group)}`, and likewise for any "

@@ -1,6 +1,6 @@
 """Finding the members whose logs are on the same server as this node's. They fail together.
 
-Those in the same tables are found by their logs, even if they are stopped or run 0.10.0. Those in other
+Those in the same tables are found by their logs, even if they are stopped. Those in other
 schemas or databases are found by a lock that their session holds.
 """
 

@@ -185,7 +185,7 @@ BACKGROUND_PROBLEMS: Final = {
         "warning",
         "The zone {zone} has {count} of the {voters} votes, so its loss would stop the group.",
         "Run members that may vote in three zones, with a max_voters of at least 3. The leader moves "
-        "the votes once all voters respond and run mosaik 0.12.",
+        "the votes once all voters respond.",
     ),
     "state_large": (
         "warning",

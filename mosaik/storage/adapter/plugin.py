@@ -305,20 +305,8 @@ def _sidecars_of(store: AnyStorage) -> SidecarFiles | None:
 
 
 def _has_native_layout(store: AnyStorage) -> TypeGuard[LogStore]:
-    """Return True if the store's files are those that its backend's URL opens. Blocks."""
-    if is_native(store):
-        return True
-    if not is_native(store, ("read", "state")):
-        return False
-    with _typed_errors(store, instance_url(store)):
-        path = path_of(store)
-        adapted = _sidecars_of(store)
-        if path is None or adapted is None:
-            return False
-        # Data in the adapter's layout stays in it. In 0.9.0, every subclass wrote that one, and
-        # in 0.10.0 one that overrode `open` or `close`.
-        native = SidecarFiles.of(path.resolve(), store.plugin.layout)
-        return native.watermark.exists() or not adapted.exists
+    """Return True if the store's files are those that its backend's URL opens."""
+    return is_native(store, ("read", "state"))
 
 
 def _open_observed(store: LogStore, key: str, peer: bytes) -> EngineStore:

@@ -106,6 +106,8 @@ class StoreCheck:
     def open(self, where: str | StorageURL | AnyStorage) -> Store:
         """Open a store, given as a name, a URL or an instance; create it only if no log is expected."""
         data_dir, peer = self._manifest.data_dir, self._identity.peer
+        # This refuses an earlier format before an engine opens, and may rewrite, the store's files.
+        self._manifest.get(self._identity)
         with _lock_of(data_dir, _host(where)):
             self._probe = probe = probe_storage(where, peer=peer, data_dir=data_dir)
             self._url = without_secrets(probe.url if probe else str(where))

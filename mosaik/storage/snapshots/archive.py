@@ -12,7 +12,7 @@ import msgspec
 
 from mosaik._system.shortage import is_shortage
 from mosaik._util.loops import run_in_thread
-from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
+from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore
@@ -51,7 +51,7 @@ class SnapshotArchive:
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
         self._marker = shared_marker(group, peer)
-        #: The files that `retain` has warned of.
+        #: The files that have been warned of.
         self._warned: set[str] = set()
         #: The endings of the files that are known to have been intact.
         self._endings: dict[str, bytes] = {}
@@ -168,7 +168,8 @@ class SnapshotArchive:
     ) -> builtins.list[SnapshotRef]:
         """Return the valid snapshots, oldest first. Read each in full, and report those that cannot be.
 
-        The names in ``skip`` are neither read nor returned.
+        The names in ``skip`` are neither read nor returned. One of an earlier format belongs to no log that
+        this release opens, so it only causes a warning.
         """
         refs: builtins.list[SnapshotRef] = []
         for name in sorted(await self.watch.wait(self.store.names(self._prefix))):
@@ -180,6 +181,8 @@ class SnapshotArchive:
             except SnapshotUnavailable as error:
                 self._unread.add(name)
                 on_unreadable(error)
+            except StorageMismatch as error:
+                self._warn_once(name, str(error))
         return sorted(refs, key=lambda ref: ref.last_included.index)
 
     async def names_of_group(self) -> builtins.list[str]:
@@ -200,37 +203,45 @@ class SnapshotArchive:
         """Delete this log's other snapshots and its partial files. Never call it during a write.
 
         With ``clusters``, snapshots of any other cluster are kept, with a warning: another log may need
-        them. So are those that `list` could not read.
+        them. So are those that `list` could not read. One of an earlier format is always kept.
         """
         kept = {ref.name for ref in refs}
         self._endings = {name: end for name, end in self._endings.items() if name in kept}
         await self.watch.wait(self.store.delete_partial(self._prefix))
         for name in sorted(await self.watch.wait(self.store.names(self._prefix))):
-            if name not in kept and (clusters is None or await self._may_delete(name, clusters)):
+            if name not in kept and await self._may_delete(name, clusters):
                 await self.watch.wait(self.store.delete(name))
         if isinstance(self.store, EncryptedSnapshotStore):
             for name in await self.watch.wait(self.store.leftovers(self._prefix)):
-                self._warn_once(name, "is not encrypted with the current key")
+                self._warn_unused(name, "is not encrypted with the current key")
 
-    def _warn_once(self, name: str, problem: str) -> None:
+    def _warn_unused(self, name: str, problem: str) -> None:
+        message = f"{self.store.url}: the snapshot {name} {problem}; delete it if no log needs it"
+        self._warn_once(name, message)
+
+    def _warn_once(self, name: str, message: str) -> None:
         if name not in self._warned:
             self._warned.add(name)
-            message = "%s: the snapshot %s %s; delete it if no log needs it"
-            log.warning(message, self.store.url, name, problem)
+            log.warning("%s", message)
 
-    async def _may_delete(self, name: str, clusters: Container[bytes]) -> bool:
-        if name in self._unread:
+    async def _may_delete(self, name: str, clusters: Container[bytes] | None) -> bool:
+        if clusters is not None and name in self._unread:
             return False
         try:
             header = await self._read_header(name)
         except InvalidSnapshot:
             return True
+        except StorageMismatch as error:
+            self._warn_once(name, str(error))
+            return False
         except SnapshotUnavailable as error:
+            if clusters is None:
+                return True
             log.warning("an unused snapshot was not deleted: %s", error)
             return False
-        if header is None or header.metadata.cluster_id in clusters:
+        if clusters is None or header is None or header.metadata.cluster_id in clusters:
             return True
-        self._warn_once(name, "belongs to another cluster")
+        self._warn_unused(name, "belongs to another cluster")
         return False
 
     async def _read_header(self, name: str) -> Header | None:

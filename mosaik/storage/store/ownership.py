@@ -20,6 +20,7 @@ from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Timeouts, next_store_id
+from mosaik.primitives.old_release import IF_OLD_DATA
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import STORE_ID_SIZE
@@ -72,8 +73,9 @@ def _require_no_logs(engine: Engine, url: str) -> None:
     keys = engine.logs()
     if any(key.startswith(ADAPTED_PREFIX) for key in keys):
         raise StorageMismatch(
-            "a wrapper or a subclass of the store class wrote this store, in another layout; open it "
-            "with that class, or convert it with `mosaik log copy` from python:///PATH?class=MODULE:CLASS",
+            "a wrapper, or a subclass that overrides read() or state(), wrote this store in another "
+            "layout; open it with that class, or convert it with `mosaik log copy` from "
+            f"python:///PATH?class=MODULE:CLASS. {IF_OLD_DATA}",
             url=url,
         )
     if keys:

@@ -32,12 +32,16 @@ class HasSiblings(Protocol):
 
 
 class SiblingLog(NamedTuple):
-    """A log in another node's store, and where it ends. The term is 0 if the log is unreadable."""
+    """A log in another node's store, and where it ends. The term is 0 if the log is unreadable.
+
+    ``refusal`` says why this release does not read the store's format, or is empty.
+    """
 
     term: int
     last_index: int
     url: str
     group: bytes
+    refusal: str = ""
 
 
 def sibling_logs(engine: HasSiblings, family: bytes, keys: Keys) -> list[SiblingLog]:
@@ -60,11 +64,12 @@ def _read(url: str, engine: Engine, group: bytes, keys: Keys) -> SiblingLog | No
         owner = store_record.decode(engine.meta(STORE_KEY) or b"", url=url)
         readable = EncryptedEngine(engine, keys, owner.peer, url) if owner.key_ids else engine
         record = log_record.decode(readable.meta(group) or b"", url=url)
-    except (CorruptEntry, StorageMismatch):
+    except (CorruptEntry, StorageMismatch) as error:
         # Each node may have its own encryption key. A segment begins with its last index in the clear.
         segment = engine.last_segment(group)
         last = int.from_bytes(segment[1][:8]) if segment else 0
-        return SiblingLog(0, last, url, group) if last > _BOOTSTRAP_ENTRIES else None
+        refusal = str(error) if isinstance(error, StorageMismatch) else ""
+        return SiblingLog(0, last, url, group, refusal) if last > _BOOTSTRAP_ENTRIES else None
     if not record.hard_state.first_command:
         return None
     last = max(last_stored_index(record, readable.last_segment(group)), record.last_pruned.index)

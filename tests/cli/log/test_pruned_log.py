@@ -17,7 +17,6 @@ from mosaik.errors import (
     CorruptEntry,
     InvalidSnapshot,
     SnapshotUnavailable,
-    StorageMismatch,
 )
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
@@ -178,11 +177,11 @@ def test_stream_backup_fails_on_snapshot_corrupted_meanwhile(node: Node, tmp_pat
     assert not [*tmp_path.glob("app*")]
 
 
-def write_without_snapshot(node: Node, version: int, *, named: bool = True) -> Path:
+def write_without_snapshot(node: Node, *, named: bool = True) -> Path:
     """Write a backup whose log header names a snapshot that it does not hold."""
     with node.log() as log:
         header: LogHeader = read_header(log.identity, log)
-        data = b"MSKB" + version.to_bytes(2)
+        data = b"MSKB" + backup.BACKUP_FORMAT.to_bytes(2)
         data += backup._frame(backup._HEADER, backup._header_codec.encode(HEADER))
         if not named:
             header = msgspec.structs.replace(header, snapshot=None)
@@ -197,12 +196,10 @@ def write_without_snapshot(node: Node, version: int, *, named: bool = True) -> P
 
 
 def test_check_backup_refuses_pruned_log_without_snapshot_data(node: Node) -> None:
-    with pytest.raises(StorageMismatch, match="has format 1"):
-        backup.check_backup(write_without_snapshot(node, 1))
     with pytest.raises(SnapshotUnavailable, match="has no snapshot"):
-        backup.check_backup(write_without_snapshot(node, 2, named=False))
+        backup.check_backup(write_without_snapshot(node, named=False))
     with pytest.raises(CorruptEntry, match="is truncated"):
-        backup.check_backup(write_without_snapshot(node, 2))
+        backup.check_backup(write_without_snapshot(node))
 
 
 def test_restore_creates_nothing_without_place_for_snapshot(

@@ -464,9 +464,9 @@ def test_invalid_plan_file_is_refused(text: bytes, message: str) -> None:
 
 def test_plan_of_newer_version_is_refused(tmp_path: Path) -> None:
     plan = json.loads(plan_to_bytes(make_plan([survivor(tmp_path, 1)])))
-    assert plan_from_bytes(json.dumps(plan).encode()).version == 2
-    plan["version"] = 3
-    with pytest.raises(ConfigError, match="the plan has version 3"):
+    assert plan_from_bytes(json.dumps(plan).encode()).version == 3
+    plan["version"] = 4
+    with pytest.raises(ConfigError, match="the plan has version 4"):
         plan_from_bytes(json.dumps(plan).encode())
 
 

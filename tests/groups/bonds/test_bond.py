@@ -85,6 +85,7 @@ def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> by
         "group": GROUP.group_id,
         "proof": proof,
         "entry": node.entry().raw,
+        "own_group": None,
         "versions": SUPPORTED,
     }
     return start_codec.encode(HandshakeStart(**{**fields, **changes}))

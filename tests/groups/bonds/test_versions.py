@@ -9,8 +9,9 @@ import pytest
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.groups.bonds import handshake, mesh
-from mosaik.groups.bonds.versions import FIRST, SUPPORTED, VersionRange
+from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
+from mosaik.primitives.old_release import OLD_PEER
 from tests.groups.bonds.test_bond import AnyGroup, join
 from tests.groups.fakes import FakeNode, World
 from tests.waiting import until
@@ -35,25 +36,30 @@ async def test_bond_uses_highest_common_version(
         await group.close()
 
 
+@pytest.mark.parametrize(
+    ("versions", "remedy"),
+    [(VersionRange(6, 7), OLD_PEER), (VersionRange(99, 99), "upgrade mosaik on {own}")],
+    ids=["0.12", "later"],
+)
 async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
-    world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    versions: VersionRange,
+    remedy: str,
+    world: World,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
-    old, new = await world.node(), await world.node()
-    groups = [join_speaking(old, VersionRange(5, 5)), join(new)]
+    other, own = await world.node(), await world.node()
+    groups = [join_speaking(other, versions), join(own)]
     await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
-    assert f"{old.peer.short} speaks 5 to 5" in caplog.text
-    assert f"{new.peer.short} speaks {SUPPORTED}" in caplog.text
-    assert f"upgrade mosaik on {old.peer.short} to 0.11.0 first" in caplog.text
+    assert f"{other.peer.short} speaks {versions}" in caplog.text
+    assert f"{own.peer.short} speaks {SUPPORTED}" in caplog.text
+    assert remedy.format(own=own.peer.short) in caplog.text
     for group in groups:
         assert group.bonds().is_empty
         assert group._running.mesh.claimants(), "the node would bootstrap a second cluster"
     for group in groups:
         await group.close()
-
-
-def test_handshake_without_versions_counts_as_version_1() -> None:
-    assert start_codec.decode(msgspec.msgpack.encode([ID, ID, ID, b"", None])).versions == FIRST
 
 
 def test_handshake_with_fields_of_later_version_is_decoded() -> None:

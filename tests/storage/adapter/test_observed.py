@@ -122,16 +122,18 @@ def test_subclass_base_class_and_tools_open_the_same_data(tmp_path: Path) -> Non
         assert store.log(identity()).last_id.index == 4
 
 
-def test_store_in_the_adapters_layout_keeps_it(tmp_path: Path) -> None:
+def test_store_in_the_adapters_layout_is_refused_unchanged_by_a_class_with_the_other(
+    tmp_path: Path,
+) -> None:
     class Adapted(Observer):
         def state(self) -> bytes | None:
             return super().state()
 
     append(Adapted(tmp_path / "log"), 2)
-    with pytest.raises(StorageMismatch, match="another layout"):
-        append(SqliteLogStore(tmp_path / "log"), 1)
-    assert append(Observer(tmp_path / "log"), 1) == 3
-    assert append(Traced(tmp_path / "log"), 1) == 4
+    for cls in SqliteLogStore[str], Observer, Traced:
+        with pytest.raises(StorageMismatch, match=r"another layout.*`mosaik log convert`"):
+            append(cls(tmp_path / "log"), 1)
+    assert append(Adapted(tmp_path / "log"), 1) == 3
 
 
 def test_batches_describe_truncation_and_pruning(tmp_path: Path) -> None:

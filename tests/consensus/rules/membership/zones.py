@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from msgspec import structs
-
 from mosaik.consensus.membership import reconfigure, zones
-from tests.consensus.rules.helpers import core_of, do, inject, voters
+from tests.consensus.rules.helpers import core_of, do, voters
 from tests.consensus.rules.membership.reconfigure import count_configurations
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
@@ -85,19 +83,8 @@ def move_waits_for_steady_voters() -> None:
 
 
 @rule(
-    "no move starts while a voter runs mosaik 0.11, which would not finish it",
-    bug("it starts", returns(zones._ignores_zones, False)),
-)
-def move_waits_for_old_voter() -> None:
-    transcript = zoned("aab", "c")
-    inject(transcript, 3, 1, structs.replace(core_of(transcript, 3).status(), zone=None))
-    do(transcript, "run 10")
-    assert count_configurations(transcript) == 2
-
-
-@rule(
     "no vote moves unless the group then survives the loss of each zone",
-    bug("it moves", edits(zones.next_move, "not _is_spread(core, wanted) or ", "")),
+    bug("it moves", edits(zones.next_move, "not _is_spread(core, wanted)", "False")),
 )
 def two_zones_cause_no_move() -> None:
     transcript = zoned("aaa", "b")

@@ -98,7 +98,7 @@ async def test_search_gives_up_if_peers_have_only_a_newer_layout(
 ) -> None:
     (leader,) = await members.form(1)
     with monkeypatch.context() as patch:
-        patch.setattr(contents, "_UNPURGED_VERSION", contents._VERSION + 1)
+        patch.setattr(contents, "LAYOUT", contents.LAYOUT + 1)
         await count_and_prune(leader)
     new = await members.add()
     with pytest.raises(GroupTerminated, match="upgrade mosaik"):

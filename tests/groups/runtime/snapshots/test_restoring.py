@@ -161,7 +161,7 @@ async def test_snapshot_in_newer_layout_is_not_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(contents, "_UNPURGED_VERSION", contents._VERSION + 1)
+        patch.setattr(contents, "LAYOUT", contents.LAYOUT + 1)
         await fill(tmp_path, 1, keep=1)
     async with running(tmp_path, online=False) as group:
         assert "upgrade mosaik" in str(await cause_of_end(group))

@@ -12,6 +12,7 @@ from mosaik.cli import main
 from mosaik.groups.bonds import bootstrap_guard
 from mosaik.machines import Counter
 from mosaik.storage import StorageURL
+from mosaik.storage.store.format import metadata
 from tests.storage.durability.restarts import OTHER_KEY, add, join, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")
@@ -43,6 +44,19 @@ def test_printed_remedies_discard_or_continue_the_old_log(
         words = [url if word == "URL" else word for word in shlex.split(command)]
         assert main([*words, *(["--yes"] if "restore" in words else [])]) == 0
     assert add(tmp_path / "DIR", url) == 2
+
+
+def test_old_log_prevents_a_bootstrap_until_it_is_deleted(
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(metadata, "FORMAT", 2)
+        add(tmp_path / "old", f"{url}&store=old")
+    message = str(refusal(tmp_path / "new", url))
+    assert "`mosaik log convert`" in message
+    assert "reset" not in message
+    assert main(["storage", "delete", f"{url}&store=old", "--yes"]) == 0
+    assert add(tmp_path / "new", url) == 1
 
 
 def test_other_parameters_are_refused_but_another_key_is_not(url: str, tmp_path: Path) -> None:

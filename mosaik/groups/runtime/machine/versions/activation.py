@@ -54,7 +54,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
-from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
+from mosaik.groups.bonds.wire import MachineInfo, UpgradeFailure, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Obstacle, Upgrade
 from mosaik.groups.runtime.machine.query_failures import report_query_failure
@@ -371,12 +371,14 @@ class Activation:
         else:
             self.replies[call] = self._answer(call)
 
-    def on_message(self, bond: Bond, message: UpgradeRequest | UpgradeReply) -> None:
+    def on_message(
+        self, bond: Bond, message: UpgradeRequest | UpgradeReply | UpgradeFailure
+    ) -> None:
         if isinstance(message, UpgradeRequest):
             if (reply := self._answer(message.call)) is not None:
                 bond.send(reply)
-        elif not message.call:
-            bond.peer_failure = message.refusal
+        elif isinstance(message, UpgradeFailure):
+            bond.peer_failure = message.summary
         elif message.call in self.replies:
             self.replies[message.call] = message
 
@@ -419,7 +421,7 @@ class Activation:
             if record != previous and not has_failed:
                 self._propose(_Proposal(view.cluster_id, view.term, previous, record, is_requested))
         self._hold_until_recorded()
-        announce(self.failure, self._applier.version, self._bonds)
+        announce(self.failure, self._bonds)
 
     def _next_record(self, view: View, *, is_requested: bool) -> MachineRecord:
         """Return the due record, or the one under which commands can go on while that has to wait."""

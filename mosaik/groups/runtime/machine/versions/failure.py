@@ -5,7 +5,7 @@ from typing import Final, NamedTuple, Self
 
 from mosaik.errors import ApplyError, DuplicateKey
 from mosaik.groups.bonds.bond import Bond
-from mosaik.groups.bonds.wire import UpgradeReply
+from mosaik.groups.bonds.wire import UpgradeFailure
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import preview
 
@@ -45,10 +45,10 @@ class MigrationFailure(NamedTuple):
         return self.misfit or f"the migration failed with {self.error:.200}"
 
 
-def announce(failure: MigrationFailure | None, in_force: int, bonds: Iterable[Bond]) -> None:
+def announce(failure: MigrationFailure | None, bonds: Iterable[Bond]) -> None:
     """Tell each peer that does not know yet of this node's failure, or of its end."""
     summary = failure.summary if failure else ""
     for bond in bonds:
         if bond.announced_failure != summary:
             bond.announced_failure = summary
-            bond.send(UpgradeReply(b"", in_force, False, summary))
+            bond.send(UpgradeFailure(summary))

@@ -1,0 +1,197 @@
+"""The data, clients and consumers of mosaik 0.12.0 are refused with the steps, and nothing is changed.
+
+The data is what 0.12.0 recorded. `tests.groups.bonds.test_versions` has the peers, and
+`tests.storage.test_golden` the stores of every backend.
+"""
+
+import re
+import shlex
+import shutil
+from pathlib import Path
+from typing import Final
+from unittest.mock import Mock
+
+import pytest
+
+from mosaik import EncryptionKey, GroupKey, GroupTerminated, Network, Operator
+from mosaik.cli import main
+from mosaik.errors import DialError, LinkClosed, StorageMismatch
+from mosaik.machines import KeyValue
+from mosaik.primitives.old_release import OLD_CLIENT, OLD_PROTOCOLS
+from mosaik.storage import registry
+from mosaik.storage.data_dir import store_check
+from mosaik.storage.data_dir.store_check import StoreCheck
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.file import FileSnapshotStore
+from mosaik.transport.identity import KEY_NAME, read_key_file
+from tests.golden import unpack
+from tests.internals import discovery_of
+from tests.planting import edits
+
+STEPS: Final = (
+    r"written by mosaik 0\.12 or earlier.*`mosaik snapshot`.*majority.*`mosaik log convert`"
+    r".*--new-cluster.*Upgrade from 0\.12"
+)
+CONFIG: Final = """
+[network]
+name = "golden"
+[group]
+key_file = "keys/group.key"
+machine = "mosaik.machines:KeyValue"
+[storage]
+url = "sqlite"
+"""
+
+
+@pytest.fixture(autouse=True)
+def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    unpack("release-0.12")
+    Path("mosaik.toml").write_text(CONFIG)
+
+
+def files() -> dict[Path, bytes]:
+    """Return the contents of all files but the locks, which name their last holder."""
+    paths = [
+        each for each in Path().rglob("*") if each.is_file() and not each.name.endswith("lock")
+    ]
+    return {each: each.read_bytes() for each in paths}
+
+
+def assert_steps(message: str) -> None:
+    assert re.search(STEPS, " ".join(message.split())), message
+    assert not re.search(r"reset|corrupt", message), message
+
+
+async def refusal_of_node(directory: str, storage: str = "sqlite") -> str:
+    key = EncryptionKey.from_file("keys/encryption.key") if directory == "encrypted" else None
+    async with Network("golden", data_dir=directory, encryption_key=key) as network:
+        builder = network.groups().with_key(GroupKey.from_file("keys/group.key"))
+        async with builder.with_state_machine(KeyValue()).with_log_storage(storage).join() as group:
+            with pytest.raises(GroupTerminated) as raised:
+                await group.when().online()
+    assert isinstance(raised.value.__cause__, StorageMismatch)
+    return str(raised.value.__cause__).replace(str(Path.cwd()), "")
+
+
+@pytest.mark.parametrize("lost", ["", "manifest", "sqlite.db", "sqlite.db.watermark", "snapshots"])
+@pytest.mark.parametrize("directory", ["plain", "encrypted"])
+async def test_node_refuses_old_directory_unchanged(directory: str, lost: str) -> None:
+    if lost:
+        shutil.move(Path(directory, lost), "lost")
+    before = files()
+    assert_steps(await refusal_of_node(directory))
+    assert files() == before
+
+
+@pytest.mark.parametrize("storage", ["lmdb", "memory"])
+async def test_node_with_another_store_refuses_old_directory_unchanged(storage: str) -> None:
+    before = files()
+    assert_steps(await refusal_of_node("plain", storage))
+    assert files() == before
+
+
+async def test_node_refuses_old_directory_before_it_opens_the_store(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    open_storage = Mock(wraps=registry.open_storage)
+    monkeypatch.setattr(store_check, "open_storage", open_storage)
+    await refusal_of_node("plain")
+    assert not open_storage.called
+    edits(StoreCheck.open, "self._manifest.get(self._identity)", "pass").plant(monkeypatch)
+    await refusal_of_node("plain")
+    assert open_storage.called
+
+
+@pytest.mark.parametrize("directory", ["plain", "encrypted"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "log inspect {url}",
+        "log dump {url}",
+        "log verify {url}",
+        "log backup {url} new.backup",
+        "log copy {url} lmdb://{new}",
+        "log reset {url} --yes",
+        "log reset --data-dir {directory} --yes",
+        "log rebind --config mosaik.toml --data-dir {directory}",
+        "log restore {directory}.backup sqlite --data-dir new",
+        "log restore {directory}.backup sqlite --data-dir new --new-cluster --all-groups --yes",
+        "recover plan {url}",
+        "recover repair {url}",
+        "state show --from {directory}.backup",
+        "state history orders --from {directory}.backup",
+        "state export new --from {directory}.backup",
+    ],
+)
+def test_command_refuses_old_data_unchanged(
+    command: str, directory: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    url, new = f"sqlite://{Path(directory, 'sqlite.db').absolute()}", Path("new").absolute()
+    words = [each.format(url=url, new=new, directory=directory) for each in shlex.split(command)]
+    key = ["--encryption-key-file", "keys/encryption.key"] if directory == "encrypted" else []
+    before = files()
+    assert main([*words, *key]) == 1
+    assert_steps("".join(capsys.readouterr()).replace(str(Path.cwd()), ""))
+    assert files() == before
+
+
+@pytest.mark.real_time
+async def test_new_backup_is_not_restored_into_old_directory(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    async with Network("golden", data_dir="new") as network:
+        builder = network.groups().with_key(GroupKey.from_file("keys/group.key"))
+        async with (
+            builder.with_state_machine(KeyValue()).with_log_storage("sqlite").join() as group
+        ):
+            await group.when().online()
+            await group.backup("new.backup")
+    before = files()
+    assert main(["log", "restore", "new.backup", "lmdb", "--data-dir", "plain"]) == 1
+    assert_steps(capsys.readouterr().err.replace(str(Path.cwd()), ""))
+    assert files() == before
+
+
+def test_old_store_can_be_deleted() -> None:
+    assert main(["storage", "delete", "sqlite", "--data-dir", "plain", "--yes"]) == 0
+    assert not Path("plain/sqlite.db").exists()
+
+
+@pytest.mark.parametrize("clusters", [None, {b""}])
+async def test_old_snapshot_is_neither_listed_nor_deleted(
+    clusters: set[bytes] | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    group = bytes.fromhex(Path("groups").read_text().split()[0])
+    peer = read_key_file(Path("plain", KEY_NAME)).peer
+    archive = SnapshotArchive(
+        FileSnapshotStore(Path("plain/snapshots").absolute()), group=group, peer=peer
+    )
+    before = files()
+    assert await archive.list() == []
+    await archive.retain([], clusters)
+    (warning,) = caplog.messages
+    assert_steps(warning.replace(str(Path.cwd()), ""))
+    assert files() == before
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("protocol", OLD_PROTOCOLS)
+async def test_old_client_is_told_the_whole_remedy(protocol: str) -> None:
+    async with Network("test") as node, Network("test") as old:
+        link = await discovery_of(old).dial_logged(
+            node.addresses[0], protocol, node.peer, timeout=20
+        )
+        with pytest.raises(LinkClosed) as raised:
+            await link.receive(20)
+    assert raised.value.reason == OLD_CLIENT
+
+
+@pytest.mark.real_time
+async def test_operator_names_the_guide_if_a_node_lacks_its_protocol() -> None:
+    async with (
+        Network("test") as node,
+        Operator("test", bootstrap=node.addresses, key=GroupKey.generate(), timeout=1) as operator,
+    ):
+        with pytest.raises(DialError, match=r"Upgrade from 0\.12"):
+            await operator.status()
