@@ -31,7 +31,7 @@ OLD_CLIENT: Final = (
     f"command or consumer. {_GUIDE}"
 )
 #: Follows an error that an old node causes too. Such a node does not name its release.
-IF_OLD: Final = f"If it runs mosaik 0.12 or earlier, its data must be converted. {_GUIDE}"
+IF_OLD: Final = f"If it runs mosaik 0.12 or earlier, it must be upgraded. {_GUIDE}"
 #: Follows the error for a store in a layout that hides its format.
 IF_OLD_DATA: Final = f"If mosaik 0.12 or earlier wrote it: {_STEPS}"
 
