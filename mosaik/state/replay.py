@@ -36,7 +36,7 @@ def no_rows_error() -> GroupMismatch:
     """Return the error for a log whose state only the application's code can build."""
     return GroupMismatch(
         "this log does not hold the rows of a Machine. Use `mosaik kv` for a KeyValue group, and the "
-        "queries of any other StateMachine. The rows of mosaik 0.9 cannot be read either"
+        "queries of any other StateMachine"
     )
 
 

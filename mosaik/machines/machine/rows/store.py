@@ -35,7 +35,7 @@ DEFINE: Final = 2
 DROP: Final = 3
 #: `(MOVE, {new: old})` renames collections, all at once.
 MOVE: Final = 4
-#: `(COPY_KEYS, name, source)` defines a collection with the places and keys of another. It is new in 0.12.
+#: `(COPY_KEYS, name, source)` defines a collection with the places and keys of another.
 COPY_KEYS: Final = 5
 
 Change = Sequence[Any]
