@@ -72,7 +72,8 @@ class Group(Generic[C, Q, R]):
 
     Several handles may share one running group, and they compare equal. Closing the last one stops
     the group on this node. A handle that is garbage collected counts as closed and emits a
-    `ResourceWarning`, but its pending calls finish first.
+    `ResourceWarning`. Its pending commands and queries finish first. A wait of `when` has no
+    deadline, so it does not keep the group running, and raises `GroupTerminated`.
 
     Use a handle on the event loop that joined the group. From another thread or
     loop, its operations raise `ConfigError`.
@@ -164,7 +165,7 @@ class Group(Generic[C, Q, R]):
     def when(self) -> When:
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""
         require_loop(self._loop, self)
-        return When(self._running.state, self._running.node.peer, self)
+        return When(self._running.state, self._running.node.peer)
 
     @overload
     def execute(

@@ -11,33 +11,30 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
 
 P = TypeVar("P", Index, Cursor)
-T = TypeVar("T")
 
 
 class _Watcher(Generic[P]):
     """Conditions on a position. A change is measured against the position at the time of the call."""
 
-    __slots__ = ("_handle", "_state", "_watch")
+    __slots__ = ("_state", "_watch")
     _watch: Watch[P]
 
-    def __init__(self, state: GroupState, watch: Watch[P], handle: object) -> None:
-        self._handle = handle
+    def __init__(self, state: GroupState, watch: Watch[P]) -> None:
         self._state, self._watch = state, watch
 
     def _reaches(self, predicate: Callable[[P], bool]) -> Pending[P]:
-        pending = _until(self._handle, self._watch, predicate)
+        pending = self._watch.until(predicate)
         self._state.position_waits[pending] = None
         return pending
 
     def changed(self) -> Pending[P]:
         """Wait until the position changes, and return the new position."""
-        before = self._watch.value
-        return _until(self._handle, self._watch, lambda value: value != before)
+        return self._watch.changed()
 
     def advanced(self) -> Pending[P]:
         """Wait until the position is above the current one, and return it."""
         before = self._watch.value
-        return _until(self._handle, self._watch, lambda value: value > before)
+        return self._watch.until(lambda value: value > before)
 
     def reverted(self) -> Pending[P]:
         """Wait until the position is below the current one, and return it.
@@ -46,7 +43,7 @@ class _Watcher(Generic[P]):
         state machine is reset, for example because the node moves to another cluster.
         """
         before = self._watch.value
-        return _until(self._handle, self._watch, lambda value: value < before)
+        return self._watch.until(lambda value: value < before)
 
 
 class CommittedWatcher(_Watcher[Index]):
@@ -110,29 +107,24 @@ class When:
     If the group ends first, the result raises `GroupTerminated`.
     """
 
-    __slots__ = ("_handle", "_me", "_state")
+    __slots__ = ("_me", "_state")
 
-    def __init__(self, state: GroupState, me: PeerId, handle: object = None) -> None:
-        self._handle = handle
+    def __init__(self, state: GroupState, me: PeerId) -> None:
         self._state = state
         self._me = me
 
     def leader_elected(self) -> Pending[PeerId]:
         """Wait until a leader is known, and return its id."""
-        return _not_none(
-            _until(self._handle, self._state.leader, lambda leader: leader is not None)
-        )
+        return _not_none(self._state.leader.until(lambda leader: leader is not None))
 
     def leader_changed(self) -> Pending[PeerId]:
         """Wait for a leader other than the one at the time of the call, and return its id."""
         before = self._state.leader.value
-        return _not_none(
-            _until(self._handle, self._state.leader, lambda now: now is not None and now != before)
-        )
+        return _not_none(self._state.leader.until(lambda now: now is not None and now != before))
 
     def leader_is(self, peer: PeerId) -> Pending[PeerId]:
         """Wait until ``peer`` is the leader, and return its id."""
-        return _not_none(_until(self._handle, self._state.leader, lambda leader: leader == peer))
+        return _not_none(self._state.leader.until(lambda leader: leader == peer))
 
     def is_leader(self) -> Pending[PeerId]:
         """Wait until this node is the leader, and return its id."""
@@ -140,7 +132,7 @@ class When:
 
     def is_follower(self) -> Pending[PeerId | None]:
         """Wait until this node is not the leader. Return the leader's id, or None if none is known."""
-        return _until(self._handle, self._state.leader, lambda leader: leader != self._me)
+        return self._state.leader.until(lambda leader: leader != self._me)
 
     def online(self) -> Pending[bool]:
         """Wait until a leader is known and this node has caught up with it.
@@ -149,29 +141,27 @@ class When:
         from that leader. After a restart, that includes replaying the log. For a new member, it
         includes fetching the log. Commands that are committed meanwhile do not extend the wait.
         """
-        return _until(self._handle, self._state.online, bool)
+        return self._state.online.until(bool)
 
     def offline(self) -> Pending[bool]:
         """Wait until this node is not online. That happens briefly at every leader change."""
-        return _until(self._handle, self._state.online, lambda online: not online)
+        return self._state.online.until(lambda online: not online)
 
     def voter(self) -> Pending[bool]:
         """Wait until this node is a voter in the committed configuration. An observer never is."""
-        return _until(self._handle, self._state.voter, bool)
+        return self._state.voter.until(bool)
 
     def quorum_lost(self) -> Pending[bool]:
         """Wait until this node cannot reach a quorum of voters."""
-        return _until(self._handle, self._state.quorum_lost, bool)
+        return self._state.quorum_lost.until(bool)
 
     def quorum_restored(self) -> Pending[bool]:
         """Wait until this node can reach a quorum. Resolves at once if the quorum is not lost."""
-        return _until(self._handle, self._state.quorum_lost, lambda lost: not lost)
+        return self._state.quorum_lost.until(lambda lost: not lost)
 
     def machine_version(self, version: int) -> Pending[int]:
         """Wait until this machine version or a later one is in force here, and return it."""
-        return _until(
-            self._handle, self._state.machine_version, lambda in_force: in_force >= version
-        )
+        return self._state.machine_version.until(lambda in_force: in_force >= version)
 
     def committed(self) -> CommittedWatcher:
         """Return conditions on the committed entries that this node has applied.
@@ -179,19 +169,11 @@ class When:
         They watch `Group.applied`, not the commit index. Once ``reaches(index)`` has resolved, a
         weak query on this node reflects the entry at ``index``.
         """
-        return CommittedWatcher(self._state, self._state.applied, self._handle)
+        return CommittedWatcher(self._state, self._state.applied)
 
     def log(self) -> LogWatcher:
         """Return conditions on the end of this node's log, committed or not."""
-        return LogWatcher(self._state, self._state.log, self._handle)
-
-
-def _until(handle: object, watch: Watch[T], predicate: Callable[[T], bool]) -> Pending[T]:
-    """Start a wait that keeps the group's handle from being garbage collected."""
-    pending = watch.until(predicate)
-    if not pending.done():
-        pending.add_done_callback(lambda _: handle)
-    return pending
+        return LogWatcher(self._state, self._state.log)
 
 
 def _not_none(pending: Pending[PeerId | None]) -> Pending[PeerId]:

@@ -18,6 +18,7 @@ from mosaik.errors import (
     StorageMismatch,
 )
 from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, Observer
+from mosaik.groups.when import When
 from mosaik.machines import ApplyContext, Counter, NoOp
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import IndexRange
@@ -437,7 +438,7 @@ async def test_garbage_collected_handle_warns_and_closes_group(world: World) -> 
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-@pytest.mark.parametrize("call", ["execute", "feed", "query", "online", "reaches"])
+@pytest.mark.parametrize("call", ["execute", "feed", "query"])
 async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
     world: World, call: str
 ) -> None:
@@ -445,8 +446,6 @@ async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
         "execute": lambda it: it.execute(Counter.Increment(1)),
         "feed": lambda it: it.feed(Counter.Increment(1)),
         "query": lambda it: it.query(Counter.Value()),
-        "online": lambda it: it.when().online(),
-        "reaches": lambda it: it.when().committed().reaches(1),
     }
     group = join(await world.node(), config=fast(forward_timeout=30, query_timeout=30))
     running = group._running
@@ -457,6 +456,33 @@ async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
     await pending
     await until(running.task.done)
     assert "garbage collected" in str(running.terminated())
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("wait", ["quorum_lost", "applied", "log"])
+async def test_dropped_handle_with_pending_wait_departs_ends_and_leaves_the_active_groups(
+    world: World, wait: str
+) -> None:
+    waits: dict[str, Callable[[When], Awaitable[object]]] = {
+        "quorum_lost": lambda when: when.quorum_lost(),
+        "applied": lambda when: when.committed().reaches(1_000_000),
+        "log": lambda when: when.log().reverted(),
+    }
+    node = await world.node()
+    async with join(await world.node()) as peer:
+        group = join(node)
+        await asyncio.gather(group.when().voter(), peer.when().voter())
+        (bond,) = peer.bonds()
+        task, when = group._running.task, group.when()
+        pending = waits[wait](when)
+        del group
+
+        async with asyncio.timeout(20):
+            assert (await bond.terminated()).departed
+            with pytest.raises(GroupTerminated, match="last handle was garbage collected"):
+                await pending
+            await task
+        assert peer.id not in node.groups._active
 
 
 async def test_terminated_error_says_what_was_closed(world: World) -> None:
