@@ -34,6 +34,7 @@ from bench.groups.rows import DEFAULT_ROWS, ROWS
 from bench.groups.system import System, Workload
 from bench.groups.tables import tables, turn_tables
 from bench.report import DOCS, ROOT, Report, write
+from bench.stalls import compare as stalls
 from bench.storage import run as run_storage
 from mosaik.cli.node.run import run_async
 
@@ -59,6 +60,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PUBLISHED)
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
+    parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
@@ -246,6 +248,11 @@ def _busy(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(busy.run(options.stores[-1], runs=options.runs)))
 
 
+def _stalls(options: argparse.Namespace) -> Report:
+    measured = stalls.run(options.stores, runs=options.runs, entries=options.entries)
+    return Report.of_tables(run_async(measured))
+
+
 def _streams(options: argparse.Namespace) -> Report:
     from bench.streams.compare import run  # It needs the rivals' libraries.
 
@@ -280,6 +287,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "many-groups": _many_groups,
     "monitoring": _monitoring,
     "busy": _busy,
+    "stalls": _stalls,
     "streams": _streams,
     "tasks": _tasks,
     "flood": _flood,

@@ -190,20 +190,6 @@ def _howto(_: int) -> Mapping[str, int]:
     return follow(STATE / "howto")
 
 
-def _stalls(number: int) -> Mapping[str, int]:
-    """Start a node on a log of ten million entries. The rounds cycle through the backends."""
-    backends = ("sqlite", "lmdb", "rocksdb")
-    length = 10_000_000
-    command = [
-        sys.executable,
-        "-m",
-        "tests.processes.support.replay",
-        backends[number % len(backends)],
-    ]
-    subprocess.run([*command, "--length", str(length)], cwd=ROOT, check=True)
-    return {"entries": length}
-
-
 PARTS: Final[Mapping[str, SoakPart]] = {
     "consensus": SoakPart(
         "20,000 seeds of the consensus simulator", 200, _simulate_core, "mosaik.consensus"
@@ -254,7 +240,6 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     ),
     "mdns": SoakPart("50 simultaneous starts of three nodes that have no addresses", 5, _mdns),
     "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),
-    "stalls": SoakPart("30 replays of 10,000,000 entries without a stall", 30, _stalls),
     "million": SoakPart("1,000,000 entries copied through every durable backend", 1, _million),
     "howto": SoakPart("the backend how-to, followed in an empty directory", 1, _howto),
     **{

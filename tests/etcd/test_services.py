@@ -176,27 +176,28 @@ async def test_transaction_that_compares_too_many_keys_is_refused(
     assert await member.group.query(Get("z")) is None
 
 
-async def without_stall(start: Callable[[], Awaitable[Any]]) -> Any:
-    """Return the result of work during which no turn of the event loop takes 50 ms of CPU time.
+async def without_stall(start: Callable[[], Awaitable[Any]], share: float = 0.06) -> Any:
+    """Return the result of work of which no turn of the event loop does ``share``, by CPU time.
 
     A busy machine inflates single turns, but a step that is too large recurs. So the best of three counts.
     """
-    stalls: list[float] = []
+    shares: list[float] = []
     for _ in range(3):
-        work, longest = asyncio.ensure_future(start()), 0.0
+        work = asyncio.ensure_future(start())
+        turns: list[float] = []
         gc.disable()  # A full collection is the application's concern, and depends on earlier tests.
         try:
             while not work.done():
                 started = time.thread_time()
                 await asyncio.sleep(0)
-                if not work.done():  # In the last turn, the client decodes the whole reply.
-                    longest = max(longest, time.thread_time() - started)
+                turns.append(time.thread_time() - started)
         finally:
             gc.enable()
-        if longest < 0.05:
+        # In the last turn, the client decodes the whole reply.
+        shares.append(max(turns[:-1]) / sum(turns))
+        if shares[-1] < share:
             return work.result()
-        stalls.append(longest)
-    raise AssertionError(f"the longest turns took {stalls} s")
+    raise AssertionError(f"the longest turns did {shares} of the work")
 
 
 @pytest.mark.slow
@@ -214,5 +215,5 @@ async def test_range_of_100_000_keys_never_stalls_the_loop(
     assert in_txn.responses[0].response_range.kvs == plain.kvs
     async with gateway(member.address) as http:
         body = {"key": "aw==", "range_end": "bA=="}
-        as_json = await without_stall(lambda: http.post("/v3/kv/range", json=body))
+        as_json = await without_stall(lambda: http.post("/v3/kv/range", json=body), share=0.02)
     assert len(as_json.json()["kvs"]) == 100_000

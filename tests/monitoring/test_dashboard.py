@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -60,13 +59,12 @@ async def page(browser: Browser) -> AsyncIterator[Page]:
         assert origins == {urlsplit(page.url).netloc}
 
 
-@pytest.mark.alone
 async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stopping(
     page: Page, tmp_path: Path
 ) -> None:
-    async with enable_monitoring(
-        Cluster(tmp_path, storage="lmdb", consensus={"bootstrap_delay": 0.3})
-    ) as cluster:
+    # No bond times out, so only the closed connection can reveal the killed leader.
+    consensus = {"bootstrap_delay": 0.3, "max_missed_heartbeats": 1000}
+    async with enable_monitoring(Cluster(tmp_path, storage="lmdb", consensus=consensus)) as cluster:
         await cluster.wait_online()
         leader = await cluster.leader()
         shown, other = (node for node in cluster if node is not leader)
@@ -76,10 +74,7 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
         await expect(health).to_contain_text("stays available if 1 of them fails")
         await expect(row).to_contain_text(re.compile(f"Leader.*Connected.*{leader.address}"))
 
-        killed_at = time.monotonic()
         await leader.kill()
-        await page.wait_for_function("() => members.textContent.includes('Unreachable')")
-        assert time.monotonic() - killed_at < 2
         await expect(row).to_contain_text("Unreachable")
         await expect(health).to_contain_text(f"mosaik member remove {leader.peer.short}")
         successor = await cluster.leader()

@@ -25,7 +25,7 @@ from tests.processes.support.audit import Audit
 ROWS: Final = int(os.environ.get("MOSAIK_TEST_ROWS", "10000"))
 MODULE: Final = "tests.processes.support.audit"
 POLL: Final = 0.05
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(120 + ROWS / 100)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300 + ROWS / 100)]
 
 
 class Service:

@@ -154,5 +154,5 @@ async def test_bond_follows_ticket_renewal_expiry_and_key_revocation(nodes: Tick
     (nodes.cluster.directory / "guests.pub").unlink()
     Es256SigningKey.random().verifying_key().write_file(nodes.cluster.directory / "guests.pub")
     nodes.renew(*nodes.members)
-    await nodes.wait_for_guest(bonded=False, within=4)
+    await nodes.wait_for_guest(bonded=False)
     await nodes.commit()

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from bench.stalls.loopwatch import TICK, LoopWatch
 from mosaik.errors import MosaikError, StorageError, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, Writer, open_storage
@@ -147,19 +148,20 @@ async def _commits(name: str, directory: str, inline: bool, count: int) -> None:
             finished.set()
 
     gc.freeze()
-    longest, started = 0.0, time.monotonic()
-    last = started
+    watch = LoopWatch()
+    await asyncio.sleep(0)  # The watch starts in the next turn.
+    started = time.monotonic()
     submit()
-    while not finished.is_set():
-        await asyncio.sleep(0.001)  # Stands in for the other tasks on the loop.
-        now = time.monotonic()
-        longest, last = max(longest, now - last - 0.001), now
-    say(f"stalled {longest * 1000:.1f} of {(last - started) * 1000:.0f} ms")
+    await finished.wait()
+    took = time.monotonic() - started
+    await asyncio.sleep(2 * TICK)  # The watch records the last stall.
+    watch.close()
+    say(" ".join(map(str, [took, *(stall.blocked for stall in watch.stalls())])))
     await writer.close()
 
 
 def stall(name: str, directory: str, where: str, commits: str) -> None:
-    """Run commits beside an idle event loop, and print its longest stall and the total time."""
+    """Run commits beside an idle event loop, and print their seconds, and those of each block of the loop."""
     asyncio.run(_commits(name, directory, where == "inline", int(commits)))
 
 

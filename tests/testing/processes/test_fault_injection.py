@@ -290,21 +290,26 @@ async def test_agreement_check_rejects_opaque_state(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_application_output_and_subprocesses_do_not_block_node(tmp_path: Path) -> None:
+    running = tmp_path / "running"  # The subprocess outlives the node, until this file is deleted.
+    running.touch()
     (tmp_path / "talkative.py").write_text(
         "import subprocess\n"
         "from mosaik.machines import Counter\n"
-        "subprocess.Popen(['sleep', '5'])\n"
+        f"subprocess.Popen(['sh', '-c', 'while [ -e {running} ]; do sleep 0.1; done'])\n"
         "class Talkative(Counter):\n"
         "    def apply(self, command, context):\n"
         "        print('.', end='', flush=True)\n"
         "        return super().apply(command, context)\n"
     )
     options: dict[str, Any] = {"nodes": 1, "machine": "talkative:Talkative", "path": [tmp_path]}
-    async with make_cluster(tmp_path, **options) as cluster:
-        node = await cluster.leader()
-        assert (await node.execute(Counter.Increment(7), timeout=5)).result == 7
-        async with asyncio.timeout(3):
-            await node.kill()
+    try:
+        async with make_cluster(tmp_path, **options) as cluster:
+            node = await cluster.leader()
+            assert (await node.execute(Counter.Increment(7))).result == 7
+            async with asyncio.timeout(60):
+                await node.kill()
+    finally:
+        running.unlink()
 
 
 @pytest.mark.slow

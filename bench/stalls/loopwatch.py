@@ -3,7 +3,7 @@
 The timer is due every millisecond. Any further delay is a stall: a long callback, a blocking call,
 a garbage collection, or another thread that holds the GIL.
 
-Tests run more processes than the machine has cores, so a runnable thread may also wait for a core.
+With more processes than the machine has cores, a runnable thread may also wait for a core.
 That is not the loop's fault. The kernel records this run-queue wait, and it is subtracted. Only
 Python threads are considered, since only they can block the loop. The loop thread's own CPU time is
 never subtracted.
@@ -36,13 +36,20 @@ class Stall(msgspec.Struct, frozen=True, order=True):
         seconds: The length without the run-queue wait.
         elapsed: The length in wall time.
         busy: The loop thread's CPU time during the stall.
-        progress: The progress of the work at the time.
+        progress: The progress of the work at its end.
+        work: The progress that was made during it. A slower computer makes no more.
     """
 
     seconds: float
     elapsed: float
     busy: float
     progress: int = 0
+    work: int = 0
+
+    @property
+    def blocked(self) -> float:
+        """The seconds in which the loop neither computed nor waited for a core."""
+        return self.seconds - self.busy
 
 
 def worst(stalls: Iterable[Stall]) -> Stall:
@@ -54,7 +61,7 @@ class LoopWatch:
     """Watches the running event loop until `close` is called.
 
     Args:
-        progress: Returns the progress of the work, to help diagnose a failed test.
+        progress: Returns the progress of the work, such as the number of applied commands.
     """
 
     def __init__(self, progress: Callable[[], int] = lambda: 0) -> None:
@@ -86,7 +93,7 @@ class LoopWatch:
 
     def _sleep(self) -> None:
         # Use a plain timer callback. A task would wake one iteration later.
-        self._before = perf_counter()
+        self._before, self._progress_before = perf_counter(), self._progress()
         self._timer = self._loop.call_later(TICK, self._on_timer)
 
     def _on_timer(self) -> None:
@@ -102,7 +109,10 @@ class LoopWatch:
     def _record(self, elapsed: float, busy: float, waited: float) -> None:
         # The waits of two threads can overlap, so their sum may be too large.
         seconds = max(elapsed - waited, busy - TICK)
-        self._stalls.append(Stall(seconds, elapsed, busy, self._progress()))
+        progress = self._progress()
+        self._stalls.append(
+            Stall(seconds, elapsed, busy, progress, progress - self._progress_before)
+        )
         if len(self._stalls) > 2 * _KEPT:
             self._stalls = self.stalls()[:_KEPT]
 

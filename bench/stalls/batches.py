@@ -9,21 +9,22 @@ import asyncio
 import gc
 import json
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
+from bench.stalls.loopwatch import TICK, Stall
+from bench.stalls.watched import MACHINE, Stalls, WatchedMap, stalls_of
 from mosaik.cli.node.run import run_async
 from mosaik.groups import Consistency, Group, GroupKey
 from mosaik.groups.config import ConsensusConfig, Normal, Observer
 from mosaik.machines import Map
 from mosaik.network import Network
-from mosaik.testing import Process
-from tests.processes.support.loopwatch import TICK, Stall, worst
-from tests.processes.support.watched import Stalls, WatchedMap
+from mosaik.testing import Cluster, Process
 
-__all__ = ["BATCH", "Outcome", "Settings", "propose_batches"]
+__all__ = ["BATCH", "catch_up", "cluster_of_three", "propose_alone", "propose_to"]
 
 #: Commands per batch, and the number of batches.
 BATCH: Final = 10_000
@@ -59,26 +60,80 @@ class Outcome(msgspec.Struct, frozen=True):
     Attributes:
         last: The index of the last command.
         size: The number of keys in the map.
-        joining: The longest stall of this process's loop before the first batch.
-        proposing: The longest stall from then on.
+        joining: The longest stalls of this process's loop before the first batch.
+        proposing: The longest stalls from then on.
     """
 
     last: int
     size: int
-    joining: Stall
-    proposing: Stall
+    joining: list[Stall]
+    proposing: list[Stall]
 
 
-async def propose_batches(settings: Settings, log: Path) -> Outcome:
+def cluster_of_three(directory: Path, backend: str, wrapper: Sequence[str] = ()) -> Cluster:
+    """Return a cluster whose state machines watch their event loops."""
+    consensus = {"bootstrap_delay": 0.3}
+    return Cluster(
+        directory, storage=backend, consensus=consensus, machine=MACHINE, wrapper=wrapper
+    )
+
+
+async def propose_to(cluster: Cluster) -> list[Stall]:
+    """Propose batches through a new observer. Return its stalls meanwhile, and those of the nodes."""
+    outcome, stalls = await _observe(cluster, behind=0)
+    return outcome.proposing + stalls
+
+
+async def catch_up(cluster: Cluster, behind: int) -> list[Stall]:
+    """Like `propose_to`, but include the stalls of the observer while it fetches ``behind`` entries."""
+    outcome, stalls = await _observe(cluster, behind)
+    return outcome.joining + outcome.proposing + stalls
+
+
+async def propose_alone(directory: Path, backend: str) -> list[Stall]:
+    """Propose batches on the only member of a new group, and return its stalls meanwhile."""
+    key_file = directory / "group.key"
+    GroupKey.generate().write_file(key_file)
+    settings = Settings(
+        network="alone",
+        key_file=str(key_file),
+        consensus={"bootstrap_delay": 0.1},
+        storage=backend,
+        data_dir=str(directory / "node"),
+    )
+    return (await _propose_in_child(settings, directory / "proposer.log")).proposing
+
+
+async def _observe(cluster: Cluster, behind: int) -> tuple[Outcome, list[Stall]]:
+    settings = Settings(
+        network=cluster.network,
+        key_file=str(cluster.directory / "group.key"),
+        consensus=dict(cluster.settings),
+        bootstrap=list(cluster.addresses),
+        behind=behind,
+    )
+    for node in cluster.nodes:
+        await stalls_of(node, clear=True)
+    outcome = await _propose_in_child(settings, cluster.directory / "proposer.log")
+    stalls: list[Stall] = []
+    for node in cluster.nodes:
+        await node.wait_applied(outcome.last)
+        stalls += await stalls_of(node)
+    return outcome, stalls
+
+
+async def _propose_in_child(settings: Settings, log: Path) -> Outcome:
     """Run this module in a child process, and return its result."""
     text = msgspec.json.encode(settings).decode()
     process = Process([sys.executable, "-m", __name__, text], log=log)
     await process.start()
     try:
-        event = await process.wait_for_event("done")
-        return msgspec.convert(event["outcome"], Outcome)
+        event = await process.wait_for_event("done", timeout=300)
     finally:
         await process.kill()
+    outcome = msgspec.convert(event["outcome"], Outcome)
+    assert outcome.size == BATCH <= outcome.last, "every command was applied"
+    return outcome
 
 
 async def _main(settings: Settings) -> Outcome:
@@ -100,7 +155,7 @@ async def _main(settings: Settings) -> Outcome:
 
 
 async def _propose(group: Group[Any, Any, Any], machine: WatchedMap) -> Outcome:
-    joining = worst(machine.stalls(Stalls()))
+    joining = machine.stalls(Stalls())
     batch = [Map.Insert(f"key-{number}", "value") for number in range(BATCH)]
     await group.query(Map.Size(), Consistency.WEAK)
     # Building the batch stalled the loop. Let the watch record that stall, then discard it.
@@ -112,7 +167,7 @@ async def _propose(group: Group[Any, Any, Any], machine: WatchedMap) -> Outcome:
         assert len(applied.results) == BATCH
         last = applied.end
         size = await group.query(Map.Size())
-    return Outcome(last, size, joining, worst(machine.stalls(Stalls())))
+    return Outcome(last, size, joining, machine.stalls(Stalls()))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""State machines that report the stalls of their node's event loop, some with a planted bug.
+"""A state machine that reports the stalls of its node's event loop.
 
 A group reads its machine's command type when it is joined. The watch starts at that moment, so it
 also covers opening the store.
@@ -6,28 +6,17 @@ also covers opening the store.
 
 from __future__ import annotations
 
-import time
 from typing import Any, Final
 
 import msgspec
 
-from mosaik.groups.runtime.machine import apply as applier
+from bench.stalls.loopwatch import LoopWatch, Stall
 from mosaik.machines import ApplyContext, Map
-from tests.processes.support.loopwatch import LoopWatch, Stall
+from mosaik.testing import ClusterNode
 
-__all__ = [
-    "BLOCKED",
-    "BLOCKING_KEY",
-    "Stalls",
-    "WatchedMap",
-    "blocking_map",
-    "unsliced_map",
-    "watched_map",
-]
+__all__ = ["MACHINE", "Stalls", "WatchedMap", "stalls_of"]
 
-#: Seconds for which the planted bug blocks the loop, and the key that triggers it.
-BLOCKED: Final = 0.03
-BLOCKING_KEY: Final = "block"
+MACHINE: Final = f"{__name__}:WatchedMap"
 
 
 class Stalls(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -60,7 +49,7 @@ class WatchedMap(Map[str, str]):
 
     def query(self, query: Any) -> Any:
         if isinstance(query, Stalls):
-            # For its own classes, the test's process would create this machine, and plant its bug.
+            # For its own classes, the caller's process would have to create this machine.
             return msgspec.to_builtins(self.stalls(query))
         return super().query(query)
 
@@ -73,24 +62,7 @@ class WatchedMap(Map[str, str]):
         return stalls
 
 
-class BlockingMap(WatchedMap):
-    """A planted bug: one command blocks the event loop."""
-
-    def apply(self, command: Any, context: ApplyContext) -> Any:
-        if command.key == BLOCKING_KEY:
-            time.sleep(BLOCKED)  # the planted bug
-        return super().apply(command, context)
-
-
-def watched_map() -> WatchedMap:
-    return WatchedMap()
-
-
-def blocking_map() -> BlockingMap:
-    return BlockingMap()
-
-
-def unsliced_map() -> WatchedMap:
-    """Plant a bug: read and apply all committed entries without yielding to the loop."""
-    applier.__dict__.update(SLICE=float("inf"), READ_BYTES=1 << 40)
-    return WatchedMap()
+async def stalls_of(node: ClusterNode, *, clear: bool = False) -> list[Stall]:
+    """Return the longest stalls of a node's event loop so far."""
+    answer: Any = await node.query(Stalls(clear), strong=False)
+    return msgspec.convert(answer, list[Stall])

@@ -1,0 +1,1 @@
+"""How long replays, large batches and slow disks stall a member's event loop."""
