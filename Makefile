@@ -19,13 +19,15 @@ HOSTS_STAMP := $(HOSTS)/.installed-$(KEY)
 HOSTS_INSTALL := $(HOSTS)/bin/python -m pip install --quiet --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-slow test-all test-macos test-windows test-etcd test-hosts test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-landing test-slow test-all test-macos test-windows test-etcd test-hosts test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
 	@echo "make test              test every feature once"
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
-	@echo "make test-all          run both"
+	@echo "                       PACKAGE=storage runs only those of mosaik/storage"
+	@echo "make test-landing      run the slow tests that every change must pass"
+	@echo "make test-all          run every test, as a release must"
 	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
 	@echo "make test-hosts        run mosaik in uvicorn, gunicorn, uWSGI, Flask, Django, Celery, Jupyter and PyInstaller"
@@ -55,8 +57,11 @@ demo: $(USER_STAMP)
 test: $(DEV_STAMP)
 	@$(BIN)/python -m tests.run fast $(ARGS)
 
+test-landing: $(DEV_STAMP)
+	@$(BIN)/python -m tests.run landing $(ARGS)
+
 test-slow: $(DEV_STAMP)
-	@$(BIN)/python -m tests.run slow $(ARGS)
+	@$(BIN)/python -m tests.run $(if $(PACKAGE),--package $(PACKAGE)) slow $(ARGS)
 
 test-all: $(DEV_STAMP)
 	@$(BIN)/python -m tests.run all $(ARGS)

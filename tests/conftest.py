@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import sys
+import time
 from collections.abc import Generator
 from contextlib import nullcontext
 from typing import Final, Protocol, cast
@@ -19,6 +20,7 @@ from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import ConfigError
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
+from tests.landing import is_release_only
 from tests.run import ROOT, SIMULATIONS
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
@@ -38,11 +40,16 @@ os.environ["MOSAIK_KEEP_SWITCH_INTERVAL"] = "1"
 
 @pytest.hookimpl(tryfirst=True)  # before pytest applies -m
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    mark_slow(items)
+    for item in items:
+        if item.get_closest_marker("slow") and is_release_only(item.nodeid):
+            item.add_marker(pytest.mark.release_only)
+
+
+def mark_slow(items: list[pytest.Item]) -> None:
     """Mark slow conformance rules, and all but the first variant of a ``slow_variants`` test."""
     seen: set[str] = set()
     for item in items:
-        if item.get_closest_marker("alone"):
-            item.add_marker(pytest.mark.slow)
         if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
             continue
         rule = item.callspec.params.get("rule")
@@ -93,10 +100,38 @@ def choose_clock(request: pytest.FixtureRequest) -> Generator[None]:
         is_async_test(test)
         and CAN_SEE_THREADS
         and not test.nodeid.startswith(REAL_TIME)
-        and not any(marker.name in {"real_time", "alone"} for marker in test.iter_markers())
+        and not test.get_closest_marker("real_time")
     )
     with virtual_time() if is_virtual else nullcontext():
         yield
+
+
+def is_simulation(item: pytest.Item) -> bool:
+    return any(item.path == ROOT / path for path in SIMULATIONS)
+
+
+#: The wall time and the CPU time at which a test began.
+BEGAN: Final = pytest.StashKey[tuple[float, float]]()
+
+
+def read_clocks() -> tuple[float, float]:
+    return time.perf_counter(), sum(os.times()[:4])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
+    item.stash[BEGAN] = read_clocks()
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+    """Add the test's cost, as `tests.landing` defines it, to its report."""
+    yield
+    wall, cpu = (now - began for now, began in zip(read_clocks(), item.stash[BEGAN], strict=True))
+    # The wall time of a simulation is mostly spent waiting for a core.
+    cost = cpu if is_simulation(item) else max(cpu, wall / 2)
+    item.user_properties.append(("cost", f"{cost:.2f} {item.nodeid}"))
 
 
 class TimeoutSettings(Protocol):
@@ -108,7 +143,7 @@ class TimeoutSettings(Protocol):
 @pytest.hookimpl(tryfirst=True)
 def pytest_timeout_set_timer(item: pytest.Item, settings: TimeoutSettings) -> bool | None:
     """Limit the CPU time of a simulation, because it may wait long for a CPU."""
-    if sys.platform == "win32" or not any(item.path == ROOT / path for path in SIMULATIONS):
+    if sys.platform == "win32" or not is_simulation(item):
         return None
 
     def fail(*_: object) -> None:

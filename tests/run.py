@@ -1,11 +1,13 @@
 """Run the test suite and print one line of totals.
 
 ``python -m tests.run fast`` runs every feature once. ``slow`` runs the tests marked ``slow`` (many seeds,
-mutants, crash states), and ``all`` runs both. Further arguments go to pytest, such as a path or ``-x``.
+mutants, crash states), ``landing`` those of them that `tests.landing` selects, and ``all`` every test.
+Further arguments go to pytest, such as a path or ``-x``. ``--package storage`` names the tests of
+``mosaik/storage``.
 
 Tests spend half of their time waiting for processes, disks and timers, so three worker processes share them
 even on two cores. Two more workers run the slow `SIMULATIONS` at the lowest priority, on the CPU time that is
-left. Tests marked ``alone`` measure time, so they run afterwards in a single process.
+left.
 """
 
 from __future__ import annotations
@@ -27,10 +29,30 @@ from xml.etree import ElementTree
 
 import pytest
 
+from tests.landing import record_costs, recorded_costs
+
 ROOT: Final = Path(__file__).resolve().parent.parent
 
 #: The marker expression of each selection.
-SELECTIONS: Final = {"fast": "not slow", "slow": "slow", "all": "slow or not slow"}
+SELECTIONS: Final = {
+    "fast": "not slow",
+    "slow": "slow",
+    # `.ci/run` runs the fast tests as an ordinary user, so this is their only run as root.
+    "landing": "(slow or root) and not release_only",
+    "all": "slow or not slow",
+}
+
+#: The tests of a package that are not in the directory of its name.
+OTHER_TESTS: Final = {
+    "admin": ("cli/log", "cli/recover"),
+    "consensus": ("groups/scenarios", "simulation/core"),
+    "groups": ("processes", "simulation/selftest"),
+    "machines": ("groups/upgrades", "processes/tasks"),
+    "network": ("test_network.py",),
+    "schema": ("cli/test_schema.py", "groups/upgrades"),
+    "state_machine": ("groups/upgrades",),
+    "storage": ("processes/test_kills.py", "testing/storage"),
+}
 
 #: Tests that never wait and read no real clock, so they pass however slowly they run. Their timeouts
 #: count CPU time (see conftest.py).
@@ -53,10 +75,10 @@ COSTLIEST: Final = 15
 
 @dataclass
 class Totals:
-    """The number of tests by outcome, their seconds by file, and the reason of each failure."""
+    """The number of tests by outcome, the cost of each test, and the reason of each failure."""
 
     outcomes: Counter[str] = field(default_factory=Counter[str])
-    seconds: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
+    costs: dict[str, float] = field(default_factory=dict[str, float])
     failures: list[str] = field(default_factory=list[str])
 
     def add_report(self, report: Path) -> None:
@@ -68,9 +90,10 @@ class Totals:
                 self.failures.append(f"{case.get('name')}: {problems[0].get('message', ''):.1000}")
             else:
                 self.outcomes["skipped" if "skipped" in tags else "passed"] += 1
-            # The class name is the module's name, followed by that of the class if there is one.
-            module = case.get("classname", "").partition(".Test")[0]
-            self.seconds[module.replace(".", "/") + ".py"] += float(case.get("time", 0))
+            for noted in case.iterfind("properties/property[@name='cost']"):
+                cost, test = noted.attrib["value"].split(maxsplit=1)
+                if "skipped" not in tags:
+                    self.costs[test] = float(cost)
 
 
 @contextmanager
@@ -103,41 +126,57 @@ def running_pytest(
 def run_selection(selection: str, arguments: Sequence[str]) -> Totals:
     """Run a selection. With arguments, which may name any tests, nothing runs in the background."""
     totals, markers = Totals(), SELECTIONS[selection]
-    shared = f"({markers}) and not alone"
     with ExitStack() as stack:
         chosen = arguments
         if selection != "fast" and not arguments:
             chosen = [f"--ignore={path}" for path in SIMULATIONS]
             simulations = [*WORKERS, "2", *SIMULATIONS]
-            stack.enter_context(running_pytest(totals, shared, simulations, background=True))
-        stack.enter_context(running_pytest(totals, shared, [*WORKERS, "3", *chosen]))
-    if selection != "fast":  # every test that runs alone is slow
-        with running_pytest(totals, f"({markers}) and alone", arguments):
-            pass
+            stack.enter_context(running_pytest(totals, markers, simulations, background=True))
+        stack.enter_context(running_pytest(totals, markers, [*WORKERS, "3", *chosen]))
     return totals
 
 
-def print_costliest(seconds: Mapping[str, float]) -> None:
-    """Print the files whose tests took longest."""
-    print("\nThe costliest files (* may include time spent waiting at the lowest priority):")
+def paths_of(package: str) -> list[str]:
+    """Return the paths of the tests of a package of the library. An unknown package has none."""
+    paths = [f"tests/{name}" for name in (package, *OTHER_TESTS.get(package, ()))]
+    return [path for path in paths if (ROOT / path).exists()]
+
+
+def print_costliest(costs: Mapping[str, float]) -> None:
+    """Print the files whose tests cost most."""
+    seconds = defaultdict[str, float](float)
+    for test, cost in costs.items():
+        seconds[test.partition("::")[0]] += cost
+    print("\nThe costliest files, in seconds of one core:")
     for path in sorted(seconds, key=seconds.__getitem__, reverse=True)[:COSTLIEST]:
-        print(f"{seconds[path]:6.0f} s  {path}{' *' if path in SIMULATIONS else ''}")
+        print(f"{seconds[path]:6.0f} s  {path}")
 
 
 def main() -> int:
     """Run the selection named on the command line. Return 1 if a test failed or none ran."""
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--package", help="run only the tests of this package, such as storage")
     parser.add_argument("selection", choices=SELECTIONS)
     parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
     given = parser.parse_args()
+    paths = paths_of(given.package) if given.package else []
+    if given.package and not paths:
+        parser.error(
+            f"mosaik has no package {given.package!r} with tests; name one such as storage"
+        )
     # A shell starts background jobs with SIGINT ignored. Children inherit that, and some tests send SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    is_recording = bool(os.environ.get("MOSAIK_RECORD_COSTS"))
+    if is_recording and given.selection != "slow":
+        parser.error("only the costs of slow tests are recorded; run make test-slow")
     started = time.monotonic()
     # Hundreds of child processes would each compile every module.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    totals = run_selection(given.selection, given.pytest_arguments)
+    totals = run_selection(given.selection, [*paths, *given.pytest_arguments])
     counts = totals.outcomes
-    print_costliest(totals.seconds)
+    print_costliest(totals.costs)
+    if is_recording:
+        record_costs(recorded_costs() | totals.costs)
     for failure in totals.failures:  # Again, because they are far up in a long output.
         print(f"\nFAILED {failure}")
     print(f"\nThe tests took {time.monotonic() - started:.0f} s.")

@@ -1,0 +1,52 @@
+"""Select the slow tests that every change must pass before it lands.
+
+Theory of operation
+-------------------
+All slow tests together take about an hour, and a few hundred of them take most of it. So `.ci/run` leaves out
+the costly ones, and `make test-all` runs those before a release.
+
+`costs.txt` records what each slow test cost in one run. `LIMITS` says what a test may cost, by how much it
+protects. A test above its limit is marked ``release_only``. Both are files of the repository, so every run
+selects the same tests on every computer. A test that is not recorded, such as a new one, is selected.
+
+A cost is in seconds of one core. It is the CPU time of the test and of its child processes, or half of its
+wall time if that is more: two workers share a core, and the work of a database server is not a child's.
+``MOSAIK_RECORD_COSTS=1 make test-slow`` records the costs again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from math import inf
+from pathlib import Path
+from typing import Final
+
+COSTS: Final = Path(__file__).with_name("costs.txt")
+
+#: The limit of each test whose id starts with this text. The longest match counts.
+LIMITS: Final = {
+    "tests/": 1.0,
+}
+
+
+@cache
+def recorded_costs() -> dict[str, float]:
+    """Return the cost of each recorded test, by its id."""
+    lines = (line.split(maxsplit=1) for line in COSTS.read_text(encoding="utf-8").splitlines())
+    return {test: float(cost) for cost, test in lines}
+
+
+def record_costs(costs: Mapping[str, float]) -> None:
+    """Replace the recorded costs. Tests within the lowest limit need no line."""
+    lowest = min(LIMITS.values())
+    lines = (
+        f"{cost:6.1f} {test}\n" for test, cost in sorted(costs.items()) if round(cost, 1) > lowest
+    )
+    COSTS.write_text("".join(lines), encoding="utf-8")
+
+
+def is_release_only(test: str) -> bool:
+    """Return True if the slow test with this id costs more than its limit."""
+    prefix = max(filter(test.startswith, LIMITS), key=len, default=None)
+    return recorded_costs().get(test, 0.0) > (inf if prefix is None else LIMITS[prefix])
