@@ -5,10 +5,14 @@ Theory of operation
 msgspec writes an aware `datetime` as a timestamp, which arrives in UTC. It also reads RFC 3339 text, which
 keeps the offset. So that text is all that most values need.
 
-RFC 3339 has no place for a zone, a fold, the name of an offset or its seconds. RFC 9557 appends a zone in
-brackets, but mosaik 0.10 would refuse that. It does skip the digits of a fraction after the microseconds.
-So the missing details follow there as a *note*: `_MARK`, then three decimal digits for each byte. Any reader
-of RFC 3339 gets the right instant, and this module gets the whole value.
+RFC 9557 appends a zone in brackets, as in ``2027-03-28T00:30:00+01:00[Europe/Berlin]``, and then any tags.
+Python's values need three, which start with an underscore as every unregistered tag must:
+
+* ``[_offset=plus-005328]``: an offset with seconds, which RFC 3339 cannot write. The time is then in UTC.
+* ``[_name=CET]``: the name of a fixed offset. Unless it has only letters and digits, it is in hexadecimal.
+* ``[_fold=1]``: a fold that the zone and the offset do not imply.
+
+The sender and the reader may have different rules for a zone. The reader then keeps the instant.
 """
 
 import re
@@ -19,115 +23,168 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import msgspec
 
-#: It starts with a zero, so that no reader rounds the microseconds up.
-_MARK: Final = "000955700"
-_NOTED: Final = re.compile(rf"([-\dT:]+\.\d{{6}}){_MARK}((?:\d{{3}})+)(Z|[-+]\d\d:\d\d)?")
+#: The last tag of a `datetime` whose reader may have no type.
+DATETIME_TAG: Final = "[_class=datetime]"
+_HEXADECIMAL: Final = "utf8-0x"
+_TEXT: Final = re.compile(
+    r"(?P<plain>[^\[]*)"
+    r"(?:\[(?P<key>[^\]=]*)\])?"
+    r"(?:\[_offset=(?P<offset>(?:plus|minus)-[0-9]{6}(?:-[0-9]{6})?)\])?"
+    rf"(?:\[_name=(?P<name>[0-9A-Za-z]+|{_HEXADECIMAL}[0-9a-f]*)\])?"
+    r"(?P<fold>\[_fold=1\])?"
+    rf"(?:{re.escape(DATETIME_TAG)})?"
+)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _MINUTE: Final = timedelta(minutes=1)
+_MIDNIGHT: Final = datetime(2000, 1, 1, tzinfo=UTC)
 
-#: Returns a match if encoded bytes may hold a note.
-find_note: Final = re.compile(_MARK.encode()).search
+#: Returns a match if encoded bytes may hold a time with a zone or a tag, which msgspec refuses.
+find_suffix: Final = re.compile(rb"[\dZz]\[").search
+#: Likewise for a fraction beyond nanoseconds. No clock gives one, and msgspec would skip its digits.
+find_long_fraction: Final = re.compile(rb":\d\d\.\d{10}").search
 
 
 def is_changed_by_msgspec(value: datetime | time) -> bool:
     """Return True unless msgspec's own encoding keeps all of a value."""
     if value.tzinfo is UTC:
         return bool(value.fold)
-    return _needs_note(value) or (isinstance(value, datetime) and bool(value.utcoffset()))
+    return _needs_suffix(value) or (isinstance(value, datetime) and bool(value.utcoffset()))
 
 
-def _needs_note(value: datetime | time) -> bool:
+def _needs_suffix(value: datetime | time) -> bool:
     zone = value.tzinfo
     if zone is None or zone is UTC:
         return bool(value.fold)
-    return bool(value.fold or _name_of(zone) or (value.utcoffset() or _MINUTE) % _MINUTE)
+    return bool(value.fold or _key_of(zone) or _name_of(zone) is not None or _has_seconds(value))
 
 
-def _name_of(zone: tzinfo | None) -> str:
-    """Return the key of a zone, or "=" and the name of a fixed offset, or ""."""
-    if isinstance(zone, ZoneInfo):
-        return zone.key or ""
+def _has_seconds(value: datetime | time) -> bool:
+    return bool((value.utcoffset() or _MINUTE) % _MINUTE)
+
+
+def _key_of(zone: tzinfo | None) -> str | None:
+    return zone.key if isinstance(zone, ZoneInfo) else None
+
+
+def _name_of(zone: tzinfo | None) -> str | None:
+    """Return the name that a fixed offset was given."""
     if not isinstance(zone, timezone):
-        return ""
+        return None
     name = zone.tzname(None)
-    return "" if name == timezone(zone.utcoffset(None)).tzname(None) else f"={name}"
+    return None if name == timezone(zone.utcoffset(None)).tzname(None) else name
 
 
-def write_clock(value: datetime | time, *, with_note: bool = False) -> str:
-    """Return the text of a value. A zone of another class than `ZoneInfo` becomes its offset."""
-    if not (with_note or _needs_note(value)):
-        return value.isoformat()
-    offset = value.utcoffset()
-    microseconds = "" if offset is None else offset // _MICROSECOND
-    note = f"{value.fold} {microseconds} {_name_of(value.tzinfo)}"
-    digits = "".join(f"{byte:03}" for byte in note.encode())
-    if offset and offset % _MINUTE:
-        if isinstance(value, time):
-            raise ValueError("the offset of a time must be whole minutes")
-        value = value.astimezone(UTC)
-    text = value.isoformat(timespec="microseconds")
-    end = text.index(".") + 7
-    return f"{text[:end]}{_MARK}{digits}{text[end:]}"
-
-
-def read_clock(text: str, of: Any) -> Any:
-    """Return the value of a text, or raise `ValueError`. `of` is the class, with any constraints."""
-    value = msgspec.convert(text, of)
-    if (noted := _NOTED.fullmatch(text)) is None:
+def _with_whole_minutes(value: datetime | time) -> datetime | time:
+    """Return the same instant with an offset that RFC 3339 can write."""
+    if not _has_seconds(value):
         return value
-    digits = noted[2]
-    note = bytes(int(digits[at : at + 3]) for at in range(0, len(digits), 3)).decode()
-    fold, microseconds, name = note.split(" ", 2)
-    offset = int(microseconds) * _MICROSECOND if microseconds else None
-    if (offset is None) != (value.tzinfo is None):
-        raise ValueError("the time has an offset that its note lacks, or the reverse")
-    zone = _zone(name, offset)
-    if isinstance(value, time) or offset is None:
-        return value.replace(tzinfo=zone, fold=int(fold))
-    if value.utcoffset() != offset:
-        value = value.astimezone(timezone(offset))
-    # Unlike `astimezone`, this keeps a local time that the zone skips.
-    local = value.replace(tzinfo=zone, fold=int(fold))
-    # If this host has other rules for the zone than the sender, the instant is kept.
-    return local if local.utcoffset() == offset else value.astimezone(zone)
+    if isinstance(value, time):
+        raise ValueError("the offset of a time must be whole minutes")
+    return value.astimezone(UTC)
 
 
-def without_note(text: str) -> str:
-    """Return a text for people, with any note replaced by the zone as RFC 9557 writes it."""
-    if (noted := _NOTED.fullmatch(text)) is None:
-        return text
-    try:
-        return show_clock(read_clock(text, datetime if "T" in text else time))
-    except (ValueError, OverflowError):
-        return noted[0]
+def write_clock(value: datetime | time) -> str:
+    """Return the text of a value. A zone of another class than `ZoneInfo` becomes its offset."""
+    if not _needs_suffix(value):
+        return value.isoformat()
+    offset, key, name = value.utcoffset(), _key_of(value.tzinfo), _name_of(value.tzinfo)
+    text = _with_whole_minutes(value).isoformat()
+    tags: list[str] = []
+    if offset and _has_seconds(value):
+        text = text.replace("+00:00", "Z")
+        tags.append(f"[_offset={_write_offset(offset)}]")
+    if name is not None:
+        is_plain = name.isascii() and name.isalnum()
+        tags.append(f"[_name={name if is_plain else _HEXADECIMAL + name.encode().hex()}]")
+    if value.fold and not (key and value.replace(fold=0).utcoffset() != offset):
+        tags.append("[_fold=1]")
+    return text + (f"[{key}]" if key else "") + "".join(tags)
+
+
+def _write_offset(offset: timedelta) -> str:
+    digits = (_MIDNIGHT + abs(offset)).time().isoformat().replace(":", "").replace(".", "-")
+    return f"minus-{digits}" if offset < timedelta(0) else f"plus-{digits}"
+
+
+def _read_offset(text: str) -> timedelta:
+    sign, _, digits = text.partition("-")
+    length = time.fromisoformat(digits.replace("-", "."))
+    offset = datetime.combine(_MIDNIGHT, length, UTC) - _MIDNIGHT
+    return -offset if sign == "minus" else offset
 
 
 def show_clock(value: datetime | time) -> str:
-    """Return a value as RFC 9557 writes it, such as ``2026-03-01T00:30:00+01:00[Europe/Berlin]``."""
-    key = value.tzinfo.key if isinstance(value.tzinfo, ZoneInfo) else None
+    """Return a value for people: with its zone, but without tags."""
+    key = _key_of(value.tzinfo)
     return f"{value.isoformat()}[{key}]" if key else value.isoformat()
 
 
-def parse_clock(text: str, of: Any) -> Any:
-    """Do `read_clock`, but also accept the text of `show_clock`."""
-    plain, bracket, key = text.removesuffix("]").partition("[")
-    if not bracket:
-        return read_clock(text, of)
-    value, zone = msgspec.convert(plain, of), _known_zone(key)
-    if value.tzinfo is None:
-        return value.replace(tzinfo=zone)
-    for fold in (0, 1):
-        if (local := value.replace(tzinfo=zone, fold=fold)).utcoffset() == value.utcoffset():
+def fingerprint_text(value: datetime | time) -> str:
+    """Return what stands for the text of a value in the fingerprint of a command.
+
+    It is only hashed, and never read. A group stores the hashes alone, so this form can never change.
+    """
+    if not _needs_suffix(value):
+        return value.isoformat()
+    offset, name = value.utcoffset(), _name_of(value.tzinfo)
+    microseconds = "" if offset is None else offset // _MICROSECOND
+    zone = (_key_of(value.tzinfo) or "") if name is None else f"={name}"
+    digits = "".join(f"{byte:03}" for byte in f"{value.fold} {microseconds} {zone}".encode())
+    text = _with_whole_minutes(value).isoformat(timespec="microseconds")
+    end = text.index(".") + 7
+    return f"{text[:end]}000955700{digits}{text[end:]}"
+
+
+def read_clock(text: str, of: Any, *, is_input: bool = False) -> Any:
+    """Return the value of a text, or raise `ValueError`. `of` is the class, with any constraints.
+
+    With ``is_input``, a person wrote the text, so an offset that contradicts the zone is a mistake.
+    """
+    if (parts := _TEXT.fullmatch(text)) is None:
+        raise ValueError("a time may be followed only by its zone, as in [Europe/Berlin]")
+    value = msgspec.convert(parts["plain"], of)
+    if find_long_fraction(parts["plain"].encode()):
+        raise ValueError("the fraction of a time may have up to nine digits; round it")
+    if parts["plain"] == text:
+        return value
+    try:
+        value = _with_suffix(value, parts, is_input=is_input)
+    except OverflowError:
+        raise ValueError("the time is not within the years 1 to 9999 in its zone") from None
+    # A zone makes a naive `datetime` aware, which a constraint may forbid.
+    return msgspec.convert(value, of) if isinstance(value, datetime) else value
+
+
+def _with_suffix(value: Any, parts: re.Match[str], *, is_input: bool) -> Any:
+    """Apply the zone and the tags of a text to the value of its first part."""
+    key, name, fold = parts["key"], parts["name"], int(bool(parts["fold"]))
+    is_datetime = isinstance(value, datetime)
+    if parts["offset"]:
+        if not is_datetime or value.tzinfo is None:
+            raise ValueError("only a datetime with an offset can have the tag _offset")
+        value = value.astimezone(timezone(_read_offset(parts["offset"])))
+    elif key is not None and is_datetime and parts["plain"].endswith(("Z", "z")):
+        value = value.astimezone(_known_zone(key))  # "Z" gives the instant, but no local offset.
+    offset = value.utcoffset()
+    if name:
+        if offset is None or key is not None:
+            raise ValueError("only a time with an offset and no zone can have the tag _name")
+        if name.startswith(_HEXADECIMAL):
+            name = bytes.fromhex(name.removeprefix(_HEXADECIMAL)).decode()
+        value = value.replace(tzinfo=timezone(offset, name))
+    if key is None:
+        return value.replace(fold=fold)
+    zone = _known_zone(key)
+    for each in range(fold, 2):
+        # Unlike `astimezone`, this keeps a local time that the zone skips.
+        local = value.replace(tzinfo=zone, fold=each)
+        if offset is None or local.utcoffset() == offset:
             return local
-    raise ValueError(f"{key} has another offset at {plain}; correct the offset or omit it")
-
-
-def _zone(name: str, offset: timedelta | None) -> tzinfo | None:
-    if name and not name.startswith("="):
-        return _known_zone(name)
-    if offset is None:
-        return None
-    return timezone(offset, name[1:]) if name else timezone(offset)
+    if is_input:
+        raise ValueError(
+            f"{key} has another offset at {parts['plain']}; correct the offset or omit it"
+        )
+    return value.astimezone(zone) if is_datetime else value.replace(tzinfo=zone, fold=fold)
 
 
 @cache  # Only the keys of the database are cached, because any other raises.

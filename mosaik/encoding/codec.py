@@ -27,7 +27,12 @@ from mosaik.encoding.canonical import (
     split_encoded,
     with_all_fields,
 )
-from mosaik.encoding.clocks import find_note, is_changed_by_msgspec
+from mosaik.encoding.clocks import (
+    find_long_fraction,
+    find_suffix,
+    fingerprint_text,
+    is_changed_by_msgspec,
+)
 from mosaik.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.encoding.digest import Digest
 from mosaik.encoding.records import is_model, is_record
@@ -60,7 +65,6 @@ from mosaik.errors import CodecError, FrameTooLarge
 T = TypeVar("T")
 
 _decode_any: Final = msgspec.msgpack.Decoder().decode
-_find_zone: Final = re.compile(rb"[\dZ]\[").search
 _ANY: Final = inspect.AnyType()
 _find_timestamp: Final = re.compile(rb"[\xd6\xd7\x0c]\xff").search
 
@@ -215,7 +219,7 @@ def json_decoder(of: Any, *, construct: bool) -> Convert:
     by_zones: dict[bool, Convert] = {}
 
     def decode(encoded: bytes | msgspec.Raw) -> Any:
-        zones = bool(find_note(encoded) or _find_zone(encoded))
+        zones = bool(find_suffix(encoded) or find_long_fraction(encoded))
         if zones not in by_zones:
             by_zones[zones] = _wire_json_decoder(wire_type(of, zones=zones), construct=construct)
         return by_zones[zones](encoded)
@@ -228,7 +232,7 @@ def _wire_json_decoder(wire: Any, *, construct: bool) -> Convert:
     has_extra = any(isinstance(it, Record) and allows_extra(class_of(it)) for it in walk(info))
     decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(wire, dec_hook=_from_json)
     unknown = UnknownFields(info)
-    convert = from_wire(info, construct=construct)
+    convert = from_wire(info, construct=construct, is_input=True)
 
     def decode(encoded: bytes | msgspec.Raw) -> Any:
         if has_extra:
@@ -275,6 +279,7 @@ class _Analysis(NamedTuple):
     decode: Convert
     to_wire: Convert | None = None
     to_canonical: Convert | None = None
+    to_fingerprint: Convert | None = None
     trust_equality: bool = True
     #: Takes the place of `to_wire` where a `datetime` must keep its zone.
     with_zones: Convert | None = None
@@ -311,8 +316,16 @@ def _with_zones(of: Any, plain: _Analysis) -> _Analysis:
     assert convert is not None
 
     def decode(encoded: Any) -> Any:
-        value = decode_plain(encoded)
-        return value if find_note(encoded) is None else decode_zones(encoded)
+        # The plain decoder comes first, because an ordinary text may look like a time with a zone.
+        try:
+            value = decode_plain(encoded)
+        except msgspec.ValidationError:
+            if find_suffix(encoded) is None:
+                raise
+        else:
+            if find_long_fraction(encoded) is None:
+                return value
+        return decode_zones(encoded)
 
     def with_zones(value: Any) -> Any:
         try:
@@ -374,8 +387,14 @@ def _analyse(of: Any) -> _Analysis:
     convert = to_wire(info)
     trust_equality = not any(map(hides_changes, walk(info)))
     canonical = convert and to_wire(info, canonical=True)
+    fingerprint = convert and to_wire(info, clock=fingerprint_text)
     plain = _Analysis(
-        _decoder(wire, info), convert, canonical, trust_equality, renamer=renamer_of(info)
+        _decoder(wire, info),
+        convert,
+        canonical,
+        fingerprint,
+        trust_equality,
+        renamer=renamer_of(info),
     )
     return _with_zones(of, plain) if is_extended(of) else plain
 
@@ -402,7 +421,7 @@ class Codec(Generic[T]):
                 "through a msgspec.Struct or a dataclass"
             ) from error
         self._to_wire = analysis.with_zones or analysis.to_wire
-        self._without_zones = analysis.to_wire
+        self._to_fingerprint = analysis.to_fingerprint
         self._to_canonical = analysis.to_canonical
         self.trust_equality = analysis.trust_equality
         self._encoder = msgspec.msgpack.Encoder(enc_hook=to_plain)
@@ -452,16 +471,17 @@ class Codec(Generic[T]):
         return encoded
 
     def encode_canonical(
-        self, value: T, *, keep_unset: bool = False, keep_zones: bool = False
+        self, value: T, *, for_fingerprint: bool = False, keep_zones: bool = False
     ) -> bytes:
         """Encode a value so that equal values give equal bytes in every process.
 
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
-        sorted by their encoded items. ``keep_unset`` records which fields of a model are unset,
-        although equality ignores that. ``keep_zones`` records that too, the zones of times, and
-        the fields that an instance leaves to its class, whose defaults may be edited.
+        sorted by their encoded items. ``for_fingerprint`` records which fields of a model are unset,
+        although equality ignores that, and its bytes can never change. ``keep_zones`` records those
+        fields too, the zones of times, and the fields that an instance leaves to its class, whose
+        defaults may be edited.
         """
-        convert = self._without_zones if keep_unset else self._to_canonical
+        convert = self._to_fingerprint if for_fingerprint else self._to_canonical
         if (convert := self._to_wire if keep_zones else convert) is not None:
             value = convert(value)
         try:

@@ -25,6 +25,7 @@ from msgspec import UNSET, inspect
 from msgspec.msgpack import Ext
 from msgspec.structs import asdict, astuple, force_setattr
 
+from mosaik.encoding.clocks import write_clock
 from mosaik.encoding.records import (
     DICTS,
     FROZEN_DICTS,
@@ -37,7 +38,7 @@ from mosaik.encoding.records import (
     is_object_class,
     is_record,
 )
-from mosaik.encoding.text_form import TextForm
+from mosaik.encoding.text_form import ClockWriter, DatetimeForm, TextForm
 from mosaik.encoding.type_info import (
     Record,
     added_fields,
@@ -65,27 +66,32 @@ _ARRAYS: Final = (list, tuple, set, frozenset)
 _JSON_SCALARS: Final = frozenset((type(None), bool, int, float, str))
 
 
-def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
+def to_wire(
+    root: inspect.Type, *, canonical: bool = False, clock: ClockWriter = write_clock
+) -> Convert | None:
     """Return the function that prepares a value for the encoder, or None if values need none.
 
-    ``canonical`` leaves out which fields of a model are unset, because equality ignores that. Raise
-    `TypeError` if a field with `Since` cannot be left out.
+    ``canonical`` leaves out which fields of a model are unset, because equality ignores that. ``clock``
+    writes the text of a time. Raise `TypeError` if a field with `Since` cannot be left out.
     """
     relevant = parts_leading_to(
         root,
         lambda part: _is_replaced(part) or (isinstance(part, Record) and bool(added_fields(part))),
     )
-    return _ToWire(relevant, canonical=canonical).of(root) if relevant else None
+    return _ToWire(relevant, clock, canonical=canonical).of(root) if relevant else None
 
 
-def from_wire(root: inspect.Type, *, construct: bool = False) -> Convert | None:
+def from_wire(
+    root: inspect.Type, *, construct: bool = False, is_input: bool = False
+) -> Convert | None:
     """Return the function that completes a decoded value, or None if values need none.
 
-    ``construct`` creates each object through its constructor, as the application would.
+    ``construct`` creates each object through its constructor, as the application would. ``is_input``
+    is that of `read_clock`.
     """
     relevant = parts_leading_to(root, lambda part: _is_replaced(part) or is_json_value(part))
     converter = _Construct if construct else _FromWire
-    return converter(relevant).of(root) if relevant else None
+    return converter(relevant, is_input=is_input).of(root) if relevant else None
 
 
 def _is_replaced(part: inspect.Type) -> bool:
@@ -226,15 +232,16 @@ def _fallback(cls: Any, by_class: dict[Any, Convert]) -> Convert:
 
 
 class _ToWire(_Converter):
-    def __init__(self, relevant: set[int], *, canonical: bool) -> None:
+    def __init__(self, relevant: set[int], clock: ClockWriter, *, canonical: bool) -> None:
         super().__init__(relevant)
+        self._clock = clock
         self._canonical = canonical
 
     def _input_class(self, part: Record) -> Any:
         return value_class(part)
 
     def _texts(self, form: TextForm) -> dict[Any, Convert]:
-        return dict.fromkeys((str, *form.classes), form.write)
+        return dict.fromkeys((str, *form.classes), partial(form.write, clock=self._clock))
 
     def _box(self, items: Convert) -> dict[Any, Convert]:
         return {tuple: lambda it: TupleBox(items(it))}
@@ -316,11 +323,21 @@ def _object_to_wire(
 
 
 class _FromWire(_Converter):
+    def __init__(self, relevant: set[int], *, is_input: bool) -> None:
+        super().__init__(relevant)
+        self._is_input = is_input
+
+    def of(self, part: inspect.Type) -> Convert:
+        if isinstance(form := text_form_of(part), DatetimeForm):
+            return partial(form.read_any, is_input=self._is_input)
+        return super().of(part)
+
     def _input_class(self, part: Record) -> Any:
         return part.cls if has_stand_in(part) else value_class(part)
 
     def _texts(self, form: TextForm) -> dict[Any, Convert]:
-        return {str: form.read} | ({Ext: form.read_timestamp} if datetime in form.classes else {})
+        read = partial(form.read, is_input=self._is_input)
+        return {str: read} | ({Ext: form.read_timestamp} if datetime in form.classes else {})
 
     def _box(self, items: Convert) -> dict[Any, Convert]:
         return {TupleBox: lambda box: items(box.items)}

@@ -13,7 +13,7 @@ read as the most specific member that accepts it.
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -26,12 +26,7 @@ import msgspec
 from msgspec.msgpack import Ext
 
 from mosaik.encoding.annotations import bare_type, class_in
-from mosaik.encoding.clocks import (
-    is_changed_by_msgspec,
-    parse_clock,
-    without_note,
-    write_clock,
-)
+from mosaik.encoding.clocks import is_changed_by_msgspec, read_clock, write_clock
 from mosaik.encoding.records import since_of
 from mosaik.encoding.text_classes import (
     MASK,
@@ -46,6 +41,8 @@ from mosaik.encoding.text_classes import (
 #: From the most specific. Enums, addresses and URLs precede these, and paths and secrets follow `str`.
 _NATIVE: Final = (date, datetime, time, timedelta, UUID, Decimal, str, bytes, bytearray)
 _SECRET_LABEL: Final = f"{SECRET}:"
+
+ClockWriter = Callable[[datetime | time], str]
 
 
 def is_textual(member: Any) -> bool:
@@ -63,10 +60,10 @@ def labelled_text(value: Any) -> str:
 
 
 def for_display(value: Any) -> Any:
-    """Return plain data with its secrets masked, and the zones of its times readable."""
+    """Return plain data with its secrets masked."""
     items: Any = value
     if isinstance(value, str):
-        return MASK if value.startswith(_SECRET_LABEL) else without_note(value)
+        return MASK if value.startswith(_SECRET_LABEL) else value
     if isinstance(value, dict):
         return {for_display(key): for_display(each) for key, each in items.items()}
     if isinstance(value, list | tuple):
@@ -105,14 +102,14 @@ class _Member(NamedTuple):
                 limits.append([meta.min_length, meta.max_length, meta.pattern, meta.tz])
         return self.label + ",".join(sorted(map(json.dumps, limits)))
 
-    def write(self, value: Any) -> str:
+    def write(self, value: Any, clock: ClockWriter) -> str:
         if self.cls in (datetime, time):
-            return write_clock(value)
+            return clock(value)
         return to_text(value) if has_text(self.cls) else str(msgspec.to_builtins(value))
 
-    def read(self, text: str) -> Any:
+    def read(self, text: str, *, is_input: bool) -> Any:
         if self.cls in (datetime, time):
-            return parse_clock(text, self.of)
+            return read_clock(text, self.of, is_input=is_input)
         if has_text(self.cls):
             return from_text(self.cls, text)
         # Only without `strict` is the number of an enum's member read from a text.
@@ -147,29 +144,30 @@ class TextForm:
         """Return the label of the texts in a schema. It must never change."""
         return f"text({' '.join(sorted(each.describe() for each in self._members))})"
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: Any, clock: ClockWriter = write_clock) -> Any:
         """Return what msgspec encodes for a value of one of `classes`, or for a text of one."""
         if self._is_clock and value.__class__ is not str:
-            return write_clock(value) if is_changed_by_msgspec(value) else value
+            return clock(value) if is_changed_by_msgspec(value) else value
         if (member := self._by_class.get(value.__class__)) is None:
-            value = self.read(value)  # Otherwise a text that was passed for a secret had no label.
+            # Otherwise a text that was passed for a secret had no label.
+            value = self.read(value, is_input=True)
             member = self._by_class[value.__class__]
         if self.is_union:
-            return member.label + member.write(value)
-        return write_clock(value) if self._is_clock else labelled_text(value)
+            return member.label + member.write(value, clock)
+        return clock(value) if self._is_clock else labelled_text(value)
 
-    def read(self, text: str) -> Any:
-        """Return the value of a text, or raise `ValueError`."""
+    def read(self, text: str, *, is_input: bool = False) -> Any:
+        """Return the value of a text, or raise `ValueError`. ``is_input`` is that of `read_clock`."""
         members = self._members
         if self.is_union and (named := [it for it in members if text.startswith(it.label)]):
             members, text = named, text.removeprefix(named[0].label)
         elif self._secrets and text.startswith(_SECRET_LABEL):
             members, text = self._secrets, text.removeprefix(_SECRET_LABEL)
         if len(members) == 1:
-            return members[0].read(text)
+            return members[0].read(text, is_input=is_input)
         for member in members:
             with suppress(ValueError):
-                return member.read(text)
+                return member.read(text, is_input=is_input)
         raise ValueError(f"the text is no {' or '.join(it.cls.__name__ for it in members)}")
 
     def read_timestamp(self, timestamp: Ext) -> Any:
@@ -177,3 +175,25 @@ class TextForm:
         return msgspec.msgpack.decode(
             msgspec.msgpack.encode(timestamp), type=self._by_class[datetime].of
         )
+
+
+class DatetimeForm(TextForm):
+    """The form of a `datetime` whose wire type is `Any`, so that msgspec checks nothing.
+
+    `others` are the classes of the remaining members of its union.
+    """
+
+    def __init__(self, members: Iterable[Any], others: Collection[type]) -> None:
+        super().__init__(members)
+        self._others: Final = others
+
+    def read_any(self, decoded: Any, *, is_input: bool) -> Any:
+        """Return the value of whatever msgspec has decoded, or raise `ValueError`."""
+        cls: Any = decoded.__class__
+        if cls is str:
+            return self.read(decoded, is_input=is_input)
+        if cls in self._others or decoded is msgspec.UNSET:  # The latter is a missing field.
+            return decoded
+        if cls is not datetime:
+            raise ValueError(f"Expected `datetime`, got `{cls.__name__}`")
+        return msgspec.convert(decoded, self._by_class[datetime].of)

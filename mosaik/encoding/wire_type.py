@@ -23,8 +23,9 @@ that every replica must read alike. They are marked by `extended`. In such a typ
   checked.
 * The stand-in of a model with ``extra="allow"`` has one more field for the extra ones.
 
-With ``zones``, a `datetime` or a `time` gets a `TextForm` too. Both wire types accept the same bytes. The one
-without is faster and describes the schema, and the other is needed only to write a zone and to read one.
+With ``zones``, a `datetime` or a `time` gets a `TextForm` too. That wire type also accepts a time with a
+zone in brackets, and nothing else that the one without refuses. The one without is faster and describes
+the schema.
 """
 
 import inspect
@@ -67,7 +68,7 @@ from mosaik.encoding.records import (
     is_record,
 )
 from mosaik.encoding.text_classes import text_classes_of
-from mosaik.encoding.text_form import TextForm, is_textual
+from mosaik.encoding.text_form import DatetimeForm, TextForm, is_textual
 
 T = TypeVar("T")
 
@@ -217,10 +218,9 @@ def _with_text_form(textual: list[Any], others: list[Any]) -> Any:
     mark = msgspec.Meta(extra={TEXT_FORM: form})
     if datetime not in form.classes:
         return _union([Annotated[str, mark], *others])
-    # A timestamp is an `Ext` beside a `str`, and that cannot be a key. `Any` is safe, because the
-    # wire type without zones has accepted the bytes.
+    # A timestamp is an `Ext` beside a `str`, and that cannot be a key.
     if not form.is_union and all(each in (NoneType, int) for each in others):
-        return Annotated[Any, mark]
+        return Annotated[Any, msgspec.Meta(extra={TEXT_FORM: DatetimeForm(textual, others)})]
     return _union([Annotated[str, mark], Ext, *others])
 
 
@@ -309,7 +309,7 @@ class _Translator:
                 optional.add(EXTRA_FIELDS)
             fields.append(RecordField(UNSET_FIELDS, tuple[str, ...]))
             optional.add(UNSET_FIELDS)
-        # Any other type is decoded by every replica, which must all get the members that 0.10 gave.
+        # Any other type is decoded again at each replay of the log, which must always give the members.
         has_values = self._is_extended and is_model(cls) and cls.model_config.get("use_enum_values")
         stand_in = self._stand_ins[key] = msgspec.defstruct(
             cls.__name__,

@@ -24,7 +24,7 @@ from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError
 from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
 from mosaik.schema.calls.defaults import call_defaults
-from mosaik.schema.calls.editor import Editor, Edits
+from mosaik.schema.calls.editor import Editor, Edits, with_fingerprint_times
 from mosaik.schema.calls.members import is_narrowed
 from mosaik.schema.calls.retired import retired_defaults
 from mosaik.schema.calls.tags import unknown_tags, untagged_parts
@@ -114,18 +114,30 @@ class Adapter:
         editor = partial(Editor, calls.machine, calls.kind, own)
         self._strict = editor(edits)
         self._lenient = editor(edits._replace(lacking=(), narrower={}))
-        self._to_earliest = editor(Edits(omit=omit | self.implied))
+        self._omitted = omit | self.implied
+        self._to_earliest = editor(Edits(omit=self._omitted))
         # Calls and fingerprints may always have lacked the others.
-        spelled_out = {
+        self._spelled_out = {
             part: default
             for part, default in retired_defaults(other).items()
             if default and not part.default and part.path not in added
         }
-        self._to_undeleted = Editor(calls.machine, calls.kind, other, Edits(fill=spelled_out))
+        self._to_undeleted = Editor(calls.machine, calls.kind, other, Edits(fill=self._spelled_out))
+        self._own, self._other = own, other
 
     @cached_property
     def _codec(self) -> Codec[Any]:
         return Codec(self._calls.union)
+
+    @cached_property
+    def _fingerprint_editors(self) -> tuple[Editor, Editor]:
+        """Those of `_earliest` for a canonical command, in which a time has its `fingerprint_text`."""
+        fill, omit = (
+            {part: with_fingerprint_times(part, value) for part, value in defaults.items()}
+            for defaults in (self._spelled_out, self._omitted)
+        )
+        editor = partial(Editor, self._calls.machine, self._calls.kind)
+        return editor(self._other, Edits(fill=fill)), editor(self._own, Edits(omit=omit))
 
     def adapt(self, call: bytes) -> bytes:
         """Return a call in the receiver's terms, or raise `Lacking`."""
@@ -150,8 +162,10 @@ class Adapter:
         ):  # `__post_init__` may store anything. The key then stays as it is.
             if key and self._earliest(untagged := self.without_tags(call)) is not call:
                 command = self._codec.decode(complete(untagged))
-                canonical = self._codec.encode_canonical(command, keep_unset=True)
-                return key[:KEY_SIZE] + fingerprint_of(self._earliest(canonical))
+                canonical = self._codec.encode_canonical(command, for_fingerprint=True)
+                for editor in self._fingerprint_editors:
+                    canonical = editor.apply(canonical)
+                return key[:KEY_SIZE] + fingerprint_of(canonical)
         return key
 
     def adapt_payload(self, payload: bytes) -> bytes:

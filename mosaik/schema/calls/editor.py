@@ -8,7 +8,7 @@ part was removed is thus exactly the call that the earlier code encodes.
 import json
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, time
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -16,6 +16,7 @@ import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
 from mosaik.encoding.canonical import container_header, split_encoded
+from mosaik.encoding.clocks import fingerprint_text, read_clock
 from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD, UNSET_FIELDS
 from mosaik.errors import CodecError
 from mosaik.schema.calls.members import has_text_form, kind_of_constant
@@ -112,8 +113,7 @@ class Editor:
             return self._record(record, items) if record in self._relevant else value
         edited: list[Any] = []
         for at, item in enumerate(items):
-            step = ("key", "value")[at % 2] if is_map else "item"
-            inner = part.items.get(step) or part.items.get(str(at))
+            inner = _item_of(part, at, is_map=is_map)
             edited.append(item if inner is None else self._part(inner, item))
         return _joined(edited, is_map=is_map)
 
@@ -198,6 +198,50 @@ def _children(owner: Part | Record) -> Iterator[Part | Record]:
     if isinstance(owner, Record):
         return iter(owner.fields.values())
     return chain(owner.items.values(), owner.records.values())
+
+
+def with_fingerprint_times(part: Part | None, encoded: Any) -> bytes:
+    """Return the canonical encoding of a part's value with the `fingerprint_text` of each time."""
+    if part is None:
+        return bytes(encoded)
+    is_map, items = split_encoded(encoded)
+    if items is None:
+        return _fingerprint_scalar(part, encoded)
+    if (record := _record_of(part, is_map, items)) is not None:
+        fields = dict(record.keyed_fields)
+        for at in range(1, len(items), 2) if is_map else range(len(items)):
+            field = fields.get(decode(items[at - 1]) if is_map else at)
+            items[at] = msgspec.Raw(with_fingerprint_times(field, items[at]))
+        return _joined(items, is_map=is_map)
+    edited = [
+        with_fingerprint_times(_item_of(part, at, is_map=is_map), item)
+        for at, item in enumerate(items)
+    ]
+    if edited == [*map(bytes, items)]:
+        return bytes(encoded)
+    if is_map:
+        edited = [*chain(*sorted(zip(edited[::2], edited[1::2], strict=True)))]
+    elif "set" in map(_kind_of, part.labels):
+        edited.sort()
+    return _joined(edited, is_map=is_map)
+
+
+def _fingerprint_scalar(part: Part, encoded: Any) -> bytes:
+    if isinstance(text := decode(encoded), str) and text.endswith("]"):
+        for cls in datetime, time:
+            label = f"@{cls.__name__}:" if has_text_form(part) else ""
+            is_time = (
+                text.startswith(label) if label else cls.__name__ in map(_kind_of, part.labels)
+            )
+            if is_time:
+                return encode(label + fingerprint_text(read_clock(text.removeprefix(label), cls)))
+    return bytes(encoded)
+
+
+def _item_of(part: Part, at: int, *, is_map: bool) -> Part | None:
+    """Return the part for an item of a container. The keys and values of a map alternate."""
+    step = ("key", "value")[at % 2] if is_map else "item"
+    return part.items.get(step) or part.items.get(str(at))
 
 
 def _joined(items: list[Any], *, is_map: bool) -> bytes:

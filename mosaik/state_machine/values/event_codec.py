@@ -3,11 +3,8 @@
 Theory of operation
 -------------------
 An event is plain MessagePack, with its sets and dicts sorted. A time that would lose its zone there is
-written as text with a note; see `mosaik.encoding.clocks`. The note also tells a watcher without
-a type that the text is a `datetime`.
-
-mosaik 0.11.0 writes the entries of a map with such a time twice: with the texts, and then with timestamps.
-The decoder reads the first half.
+written as text; see `mosaik.encoding.clocks`. A tag tells a watcher without a type that the text is a
+`datetime`.
 """
 
 from collections import deque
@@ -17,13 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.encoding.canonical import container_header, split_encoded
-from mosaik.encoding.clocks import (
-    find_note,
-    is_changed_by_msgspec,
-    read_clock,
-    write_clock,
-)
+from mosaik.encoding.clocks import DATETIME_TAG, is_changed_by_msgspec, read_clock, write_clock
 from mosaik.encoding.codec import Codec, to_plain
 from mosaik.encoding.renaming import encode_untyped
 from mosaik.encoding.text_classes import is_text_class
@@ -36,15 +27,12 @@ from mosaik.state_machine.values.table import Table
 from mosaik.state_machine.values.unknown import decode_event
 
 _CLOCKS: Final = (datetime, time)
-
-
-def _as_map(items: list[msgspec.Raw]) -> bytes:
-    return container_header(0x80, 0xDE, len(items) // 2) + b"".join(items)
+_ENCODED_TAG: Final = DATETIME_TAG.encode()
 
 
 def _as_text(part: Any) -> Any:
     if isinstance(part, _CLOCKS) and is_changed_by_msgspec(part):
-        return write_clock(part, with_note=True)
+        return write_clock(part) + (DATETIME_TAG if isinstance(part, datetime) else "")
     return part
 
 
@@ -79,13 +67,8 @@ class EventDecoder:
     def decode(self, encoded: bytes | None) -> Any:
         if encoded is None:
             return None
-        if find_note(encoded) is None:
-            return self._decode(encoded)
-        is_map, items = split_encoded(encoded)
-        first, second = (items[: len(items) // 2], items[len(items) // 2 :]) if items else ([], [])
-        is_twice = is_map and len(first) % 2 == 0 and first[::2] == second[::2]
-        value = self._decode(_as_map(first) if is_twice else encoded)
-        return _with_times(value, b"".join(second) if is_twice else b"") if self._has_any else value
+        value = self._decode(encoded)
+        return _with_times(value) if self._has_any and _ENCODED_TAG in encoded else value
 
     def _decode(self, encoded: bytes) -> Any:
         try:
@@ -94,14 +77,14 @@ class EventDecoder:
             return decode_event(encoded, self._of)
 
 
-def _with_times(value: Any, plain: bytes) -> Any:
-    """Replace each text of a `datetime` with its value, unless it is a text in `plain` too."""
+def _with_times(value: Any) -> Any:
+    """Replace each text that is tagged as a `datetime` with its value."""
     cls: Any = value.__class__
-    if cls is str and find_note(text := value.encode()) and text not in plain:
-        with suppress(ValueError, OverflowError):
+    if cls is str and value.endswith(DATETIME_TAG):
+        with suppress(ValueError):
             return read_clock(value, datetime)
     if cls in ATOMS or (shape := shape_of(cls)) is None or shape.is_scalar:
         return value
     names, parts = shape.split(value)
     empty = shape.new() if shape.is_mutable else None
-    return shape.build(empty, names, [_with_times(part, plain) for part in parts])
+    return shape.build(empty, names, [_with_times(part) for part in parts])

@@ -1,4 +1,4 @@
-"""A machine that mosaik 0.10.0 accepts too. `test_earlier_release` has its bytes."""
+"""A machine with times in its arguments. `test_fingerprints` has its bytes."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, timezone

@@ -227,6 +227,11 @@ def test_watcher_without_a_type_gets_a_datetime_with_its_zone(value: Any) -> Non
     assert sorted(repr(decoded)) == sorted(repr(value))  # The keys of an event are sorted.
 
 
+def test_watcher_without_a_type_gets_a_str_that_looks_like_a_datetime_as_a_str() -> None:
+    value = [clocks.write_clock(REPEATED), REPEATED]
+    assert exactly(EventDecoder(Any).decode(encode_event_value(value))) == exactly(value)
+
+
 def test_datetime_in_any_is_refused_unless_it_is_in_utc() -> None:
     store = store_of(dict[str, Any])
     harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
@@ -262,7 +267,8 @@ def test_extra_field_that_would_change_is_refused() -> None:
         (Open, {"known": 1, "_extra": {"known": "shadow"}}),
         (Dates, {"_extra": {"due": "no time"}}),
         (Paint, {"color": "green"}),
-        (datetime, clocks.write_clock(REPEATED).removesuffix("+01:00")),
+        (datetime, f"{clocks.write_clock(REPEATED)}[_fold=2]"),
+        (Slot, {"start": clocks.write_clock(REPEATED), "end": [1]}),
         (Slot, {"start": clocks.write_clock(REPEATED), "end": "2026-01-01T00:00:00"}),
     ],
 )
@@ -279,24 +285,13 @@ def test_member_refuses_bytes_that_are_not_of_the_declared_type(of: Any, wire: A
 def test_zone_outside_the_database_is_refused_before_it_is_looked_up(
     key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(clocks, "_name_of", {BERLIN: key}.get)
-        wire = clocks.write_clock(REPEATED)
+    wire = f"{REPEATED.isoformat()}[{key}]"
     looked_up: list[str] = []
     monkeypatch.setattr(clocks, "ZoneInfo", looked_up.append)
     payload = msgspec.msgpack.encode({"@": "book", "name": "a", "at": wire})
     with pytest.raises(CodecError, match="does not know the time zone"):
         CommandCodec(Calendar()).check_command(payload)
     assert not looked_up
-
-
-def test_datetime_keeps_its_instant_if_the_sender_had_other_rules_for_the_zone(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(clocks, "_name_of", {OFFSET.tzinfo: BERLIN.key}.get)
-        wire = clocks.write_clock(OFFSET)
-    assert exactly(clocks.read_clock(wire, datetime)) == exactly(OFFSET.astimezone(BERLIN))
 
 
 def test_fingerprint_differs_for_different_secrets_and_not_for_the_order_of_a_set() -> None:
@@ -389,7 +384,7 @@ class Wall(pydantic.BaseModel, use_enum_values=True):
     coat: Coat
 
 
-def test_enum_values_arrive_as_members_where_every_replica_decodes_as_0_10_did() -> None:
+def test_enum_values_arrive_as_members_where_every_replica_decodes_them() -> None:
     wall = Wall(coat={"color": Color.RED})
     codec = Codec[Wall](Wall)
     assert codec.decode(codec.encode(wall)).coat["color"] is Color.RED

@@ -75,8 +75,8 @@ class CommandCodec:
                 f"idempotency_key must be a str of 1 to {_MAX_KEY} characters, not {key!r:.80}"
             )
         # Decoding gives the command as the machine sees it, such as 1.0 for a float that was passed as 1.
-        # Times count by their instant, as they do for `==` and in the keys that mosaik 0.10 stored.
-        canonical = self._codec.encode_canonical(self._codec.decode(payload), keep_unset=True)
+        # A `datetime` counts by its instant, as it does for `==`, unless it shares a union with another text.
+        canonical = self._codec.encode_canonical(self._codec.decode(payload), for_fingerprint=True)
         key_hash = blake3(key.encode(errors="surrogatepass")).digest(KEY_SIZE)
         return key_hash + fingerprint_of(canonical)
 
