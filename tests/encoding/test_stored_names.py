@@ -196,9 +196,9 @@ def test_field_that_other_code_stores_under_the_new_name_is_unknown() -> None:
 
 def test_tag_of_a_generic_model_names_its_variants() -> None:
     source = "T = TypeVar('T')\nclass {0}(BaseModel, Generic[T]): x: T{1}\nCard = {0}[int]"
-    old, plain = (holder(source.format(name, "")) for name in ("Box", "Crate"))
+    old = holder(source.format("Box", ""))
     new = holder(source.format("Crate", "; __tag__ = 'Box'"))
-    for reader, writer in ((old, new), (new, old), (new, plain)):
+    for reader, writer in ((old, new), (new, old)):
         assert type(read_as(reader, writer, writer.Card(x=1))) is reader.Card
 
 

@@ -66,14 +66,6 @@ _CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset, *FROZEN_DICTS)
 ANY_VALUE: Final = object()
 #: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.
 _MAX_LAYOUTS: Final = 1024
-#: The modules with public records that have moved since mosaik 0.11.0. Saved values keep the earlier names.
-_SAVED_MODULES: Final = {
-    "mosaik.encoding.records": "mosaik.primitives.encoding.records",
-    "mosaik.machines.machine.context": "mosaik.machines.protocol.context",
-    "mosaik.state_machine.protocol.context": "mosaik.machines.protocol.context",
-    "mosaik.state_machine.protocol.events": "mosaik.machines.protocol.events",
-    "mosaik.state_machine.values.unknown": "mosaik.machines.values.unknown",
-}
 
 
 def classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any]]:
@@ -399,7 +391,7 @@ class Classes:
                 "union if there are several"
             )
         is_unique = sum(name_of(each) == name_of(cls) for each in self.declared) == 1
-        return _retagged(name_of(cls), "" if is_unique else _module_of(cls), self.written_tags)
+        return _retagged(name_of(cls), "" if is_unique else home_of(cls), self.written_tags)
 
     def layout(self, encoded: bytes) -> Layout:
         """Return a header's layout. Raise `UnsupportedValue` unless exactly one declared class matches."""
@@ -449,15 +441,13 @@ class Classes:
         if header.module and self._named(name := f"{header.module}:{header.name}"):
             return msgspec.structs.replace(header, name=name, module="")
         module, _, name = header.name.rpartition(":")
-        if module and module in map(_module_of, self._named(name)):
+        if module and module in map(home_of, self._named(name)):
             return msgspec.structs.replace(header, name=name, module=module)
         return header
 
     def _named(self, name: str) -> list[Any]:
         """Return the declared classes with a name. Only a generic model has its arguments in that."""
         exact = [cls for cls in self.declared if name_of(cls) == name]
-        if "[" in name:  # mosaik 0.11 ignored the tag of such a model.
-            exact = exact or [cls for cls in self.declared if cls.__name__ == name]
         return exact or [cls for cls in self.declared if name_of(cls) == name.partition("[")[0]]
 
     def find(self, header: Header) -> Any:
@@ -467,7 +457,7 @@ class Classes:
         if goes_by_fields and wanted and not found:
             found = [cls for cls in self.declared if wanted <= _stored_fields(cls)]
         if len(found) > 1:
-            found = [cls for cls in found if _module_of(cls) == header.module] or found
+            found = [cls for cls in found if home_of(cls) == header.module] or found
         if len(found) > 1 and goes_by_fields:
             found = [cls for cls in found if wanted <= _stored_fields(cls)]
         if len(found) > 1 and goes_by_fields:
@@ -518,8 +508,9 @@ def name_of(cls: Any) -> str:
     return str(vars(cls).get("__tag__", cls.__name__))
 
 
-def _module_of(cls: Any) -> str:
-    module = _SAVED_MODULES.get(cls.__module__, cls.__module__)
+def home_of(cls: Any) -> str:
+    """Return what tells a class from others of its name. For mosaik's own, no move can change that."""
+    module = "mosaik" if cls.__module__.startswith("mosaik.") else cls.__module__
     return f"{module}.{cls.__qualname__}"
 
 

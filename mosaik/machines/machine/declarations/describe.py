@@ -68,7 +68,7 @@ from mosaik.schema.model import (
     union_of,
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
-from mosaik.state_machine.values.classes import classes_within, decode_header, name_of
+from mosaik.state_machine.values.classes import classes_within, decode_header, home_of, name_of
 from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
 
 _STANDARD: Final = frozenset((*ATOMS, *FROZEN_DICTS, *(each.cls for each in STANDARD.values())))
@@ -86,9 +86,7 @@ def describe(state: DeclaredState, version: int, call_types: Iterable[Any] = ())
     enums -= state.classes.declared.keys()
     uses = Counter([*map(name_of, enums), *classes])
     call_enums = {
-        class_tag(name_of(cls), "" if uses[name_of(cls)] == 1 else _home_of(cls)): describer.cls(
-            cls
-        )
+        class_tag(name_of(cls), "" if uses[name_of(cls)] == 1 else home_of(cls)): describer.cls(cls)
         for cls in enums
     }
     return StateSchema(attributes, classes, dict(sorted(call_enums.items())))
@@ -182,7 +180,7 @@ class _Describer:
             tag = self._state.tags.get(cls, name_of(cls))
             taken = (*self._tags.values(), *self._state.tags.values())
             if cls not in self._state.tags and tag in taken:  # a `TypedDict`, which no row names
-                tag = class_tag(tag, _home_of(cls))
+                tag = class_tag(tag, home_of(cls))
             self._tags[cls] = tag
         return self._tags[cls]
 
@@ -297,7 +295,3 @@ def _as_plain_dict(each: Alternative) -> Alternative:
     if isinstance(each, Container) and each.name in DICT_KINDS:
         return Container("dict", each.arguments)
     return each
-
-
-def _home_of(cls: Any) -> str:
-    return f"{cls.__module__}.{cls.__qualname__}"
