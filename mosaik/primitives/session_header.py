@@ -25,7 +25,7 @@ The member that serves a client with a credential puts a *stamp* before each of 
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
 
 The leader of a `Machine` puts the *effects* before all of that: 0xC1, 7, their length in four bytes, and
-their encoding. They are empty if it did not run the command. A machine's entry without them is of mosaik 0.9.
+their encoding. They are empty if it did not run the command.
 """
 
 from __future__ import annotations

@@ -275,7 +275,7 @@ def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     except (msgspec.MsgspecError, RecursionError, AttributeError, LookupError, TypeError) as error:
         raise ValueError(f"cannot decode the effects: {error}") from error
     return {
-        "status": "failed" if effects.status.is_failure else effects.status.name.lower(),
+        "status": effects.status.name.lower(),
         "result": result,
         "events": len(effects.events),
         "attributes": attributes,

@@ -15,7 +15,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.context import MachineContext
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
-from mosaik.machines.machine.declarations.emitter import encode_event, is_event_chunk
+from mosaik.machines.machine.declarations.emitter import encode_event
 from mosaik.machines.machine.declarations.immutable import (
     attributes_of,
     require_immutable,
@@ -402,8 +402,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             definition.schema,
             definition.result_type,
             self._mosaik_runner.history,
-            is_event_chunk=is_event_chunk,
-            may_hold_old_events=self._mosaik_runner.may_hold_old_events,
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
             max_command_bytes=MAX_COMMAND_BYTES,
             commands=definition.command_calls,

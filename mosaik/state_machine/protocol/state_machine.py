@@ -127,8 +127,6 @@ class Internals(NamedTuple):
             which must then run at once.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
             cannot be rejected and return an immutable value. It returns their results.
-        is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
-        may_hold_old_events: Returns True unless the history is known to have no event of mosaik 0.9.
         typed_results: The results that are encoded by their declared types.
         isolates_queries: False if `query` runs no code of the application, and uses no context variable.
         measure: Returns the size of the state. It must be quick.
@@ -154,8 +152,6 @@ class Internals(NamedTuple):
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
-    is_event_chunk: Callable[[bytes], bool] = lambda _: False
-    may_hold_old_events: Callable[[], bool] = lambda: False
     typed_results: TypedResults = NO_TYPED_RESULTS
     isolates_queries: bool = True
     measure: Callable[[], StateSize] = StateSize

@@ -4,8 +4,8 @@
 The bytes name no class, and are part of the log format. Records are unsupported, because their equality is
 code, and their fields may change with a release.
 
-Only a `Table` takes a `datetime` or a `Decimal`. mosaik 0.10 keeps a dict or set of those in one row, and
-sorts such a set in another way, so `place_of` must go on refusing them.
+Only a `Table` takes a `datetime` or a `Decimal`. A dict or set of those is stored in one row, and such a set
+has another order. Giving them places would move stored rows, so `place_of` must go on refusing them.
 """
 
 import struct

@@ -36,9 +36,9 @@ def register_type(
         raise ConfigError(
             f"register_type takes a class that derives from no standard value or container, not {cls!r}"
         )
-    # Applications had to register these with mosaik 0.10, and their rows hold those bytes.
-    was_unsupported = is_text_class(cls) or cls in FROZEN_DICTS
-    if cls not in CONVERTERS and not was_unsupported and shape_of(cast("Any", cls)) is not None:
+    # These need no registration, but an application that has registered one has its bytes in rows.
+    is_optional = is_text_class(cls) or cls in FROZEN_DICTS
+    if cls not in CONVERTERS and not is_optional and shape_of(cast("Any", cls)) is not None:
         raise ConfigError(f"{cls.__name__} is supported already; do not register it")
 
     def encode_checked(value: T) -> bytes:

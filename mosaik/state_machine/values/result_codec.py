@@ -12,7 +12,7 @@ appear in the machine's command, query and result types.
 
 That walk takes a dozen Python calls for each record. A built-in machine can avoid it with `TypedResults`,
 because its results do have their declared types. Such a result is the byte 0xC1, which MessagePack never
-uses, and then msgspec's encoding. The same result in tokens, as in a snapshot of 0.9.0, is read too.
+uses, and then msgspec's encoding. The same result in tokens is read too, because a subclass may write that.
 Replicas may hold either form, because their digests do not cover the session table.
 
 A `Rejected` is encoded as a map with the names of its classes, its arguments and its attributes. The

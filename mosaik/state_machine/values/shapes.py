@@ -666,8 +666,7 @@ def shape_of(cls: Any) -> Shape | None:
         return _BY_CLASS[cls]
     if cls in CONVERTERS:
         return _Registered(cls)
-    # These are not standard, so a value needs an annotation that names its class. mosaik 0.10 refuses
-    # that annotation, and so never meets a value that it cannot read.
+    # These are not standard, so a value needs an annotation that names its class.
     if is_text_class(cls):
         return _Text(cls)
     if cls in FROZEN_DICTS:

@@ -379,10 +379,6 @@ class Bell(Machine, name="bell"):
         self.emit("rang", 1)
 
 
-class MigratedBell(Bell, name="bell", version=2):
-    """Like a machine that came from 0.9, it has the row that records its version."""
-
-
 async def restart_from_snapshots(cluster: Cluster, machine: type[Bell]) -> None:
     await cluster.form(machine(), machine(), machine())
     await cluster.groups[0].execute(machine.ring())
@@ -404,23 +400,6 @@ async def test_member_whose_events_differ_is_fenced(cluster: Cluster) -> None:
     alter_newest_event(cluster.groups[0])
     await until(lambda: is_fenced(cluster.groups[0]))
     assert not any(is_fenced(cluster.groups[n]) for n in (1, 2))
-
-
-async def test_events_that_may_be_of_0_9_are_only_reported_until_they_are_dropped(
-    cluster: Cluster,
-) -> None:
-    await restart_from_snapshots(cluster, MigratedBell)
-    groups = cluster.groups
-    histories = [machine_of(each)._mosaik_runner.history for each in groups.values()]
-    alter_newest_event(groups[0])
-    await until(lambda: len(groups[0]._running.snapshots.digests.diverged) == 2)
-    assert not any(map(is_fenced, groups.values()))
-    for history in histories:
-        history.set_limits(1, 0)
-    await groups[0].execute(MigratedBell.ring())
-    await until(lambda: all(each.compacted for each in histories))
-    alter_newest_event(groups[0])
-    await until(lambda: is_fenced(groups[0]))
 
 
 @dataclass(frozen=True)

@@ -453,7 +453,7 @@ BUGS: dict[str, tuple[Change, Callable[[], None]]] = {
         test_old_client_timer_and_key_outlast_the_deleted_line,
     ),
     "uses up the key": (
-        edits(Tip._apply_commands, "self._key and", "False and"),
+        edits(Tip._apply_commands, 'self._key = b""', "pass"),
         test_retired_command_leaves_its_key_unused,
     ),
 }

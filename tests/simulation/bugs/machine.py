@@ -202,7 +202,7 @@ def index_misses_a_change_in_place(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.ADMITTED_RUN, seeds=3)
 def failure_uses_up_its_key(patch: pytest.MonkeyPatch) -> None:
     """A repeat gets the first failure, although every member could apply a new run."""
-    edits(Tip._apply_commands, "self._leave_key_unused(effects)", "logged").plant(patch)
+    edits(Tip._apply_commands, 'self._key = b""', "pass").plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)

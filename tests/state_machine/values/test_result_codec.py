@@ -95,7 +95,7 @@ def test_result_of_subclass_keeps_parts_of_undeclared_types() -> None:
 
 
 def test_outcome_is_decoded_from_each_stored_form() -> None:
-    of_0_9_0 = (
+    tokens = (
         b"\xdc\x00\x11\x92\x03\xc4D\x96\xa7Outcome\xa0\x93\xa9succeeded\xa8revision\xa7results"
         b"\x93\xa9succeeded\xa8revision\xa7results\xc3\xc2\xc3\x02\x92\x01\xc4\r\x96\xa5tuple\xa1."
         b"\x90\x90\xc2\xc2\x92\x05\xc4I\x96\xa4Page\xa0\x95\xa5items\xa8revision\xa4more\xa5count"
@@ -110,5 +110,5 @@ def test_outcome_is_decoded_from_each_stored_form() -> None:
     )
     codec = result_codec_of(KeyValue())
     outcome = Outcome(True, 2, (Page((Item("k", b"v", 2, 0, 2, 1),), 2, count=1),))
-    assert codec.decode(of_0_9_0) == codec.decode(typed) == outcome
+    assert codec.decode(tokens) == codec.decode(typed) == outcome
     assert codec.encode(outcome) == typed

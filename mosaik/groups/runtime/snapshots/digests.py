@@ -8,10 +8,6 @@ versions of the machine and of mosaik. Every difference is reported. A member is
 *outvoted* if a majority of the voters, and at least two, have one digest and it has another. Each member
 judges only itself; see `mosaik.groups.runtime.fence`.
 
-In mosaik 0.9 each member encoded the emitted events with its own code, so those may differ between healthy
-members. Events therefore have their own half of the digest, which does not outvote a member while
-`Internals.may_hold_old_events` is true.
-
 Snapshot policies are local, so the members must be brought to take snapshots at the same index. When the
 leader's snapshot is due, it announces its commit index as a *snapshot point*. No member has applied more
 when the message arrives, because it would have learned a higher commit index later on the same bond. Each
@@ -30,18 +26,15 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from blake3 import blake3
-
 from mosaik._version import __version__
 from mosaik.consensus import View
-from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import SnapshotPoint, StateDigest
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine, internals_of
+from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine
 
 log = logging.getLogger("mosaik.groups")
 
@@ -54,25 +47,6 @@ CHECK_INTERVAL: Final = 60.0
 _IDLE_INTERVAL: Final = 600.0
 #: The pause after a check lasts at least this many times as long as the check.
 _PAUSE_FACTOR: Final = 100
-#: A digest has this many bytes for the state, and then as many for the emitted events.
-_HALF: Final = DIGEST_SIZE // 2
-_STATE: Final = slice(_HALF)
-_EVENTS: Final = slice(_HALF, None)
-
-
-class _SplitHasher:
-    """Hashes the state and the emitted events into the two halves of a digest."""
-
-    def __init__(self, state: Hasher, is_event_chunk: Callable[[bytes], bool]) -> None:
-        self._state = state
-        self._events = blake3()
-        self._is_event_chunk = is_event_chunk
-
-    def update(self, chunk: bytes, /) -> None:
-        (self._events if self._is_event_chunk(chunk) else self._state).update(chunk)
-
-    def digest(self) -> bytes:
-        return Digest.hash(self._state.digest())[:_HALF] + self._events.digest(_HALF)
 
 
 def _remember(digests: deque[StateDigest], new: StateDigest) -> None:
@@ -97,8 +71,7 @@ class StateDigests:
         self._machine = machine
         self._policy = policy
         self._is_supported = machine.supports_snapshots and machine.state_digest() is not None
-        # Members compare this text, so the separator at its end stays.
-        self._code = Digest(f"mosaik {__version__}, machine {machine.version}, ")
+        self._code = Digest(f"mosaik {__version__}, machine {machine.version}")
         self._loop = asyncio.get_running_loop()
         self.point: int | None = None
         self.is_check = False
@@ -109,9 +82,6 @@ class StateDigests:
         #: Runs while a due snapshot waits for a point.
         self._timer: asyncio.TimerHandle | None = None
         self._has_timed_out = False
-        #: Whether the state that is being hashed may hold events of 0.9, and the last index that did.
-        self._has_old_events = False
-        self._old_events_index = 0
         self._own: deque[StateDigest] = deque(maxlen=_KEPT)
         self._received: dict[PeerId, deque[StateDigest]] = {}
 
@@ -190,20 +160,14 @@ class StateDigests:
 
     def hasher(self) -> Hasher | None:
         """Return the hasher for a new snapshot, or None if there is no member to compare it with."""
-        if not self._peers() or (state := self._machine.state_digest()) is None:
-            return None
-        internals = internals_of(self._machine)
-        self._has_old_events = internals.may_hold_old_events()
-        return _SplitHasher(state, internals.is_event_chunk)
+        return self._machine.state_digest() if self._peers() else None
 
     def publish(self, last: LogId, digest: bytes) -> None:
         """Send and compare the digest of this node's state after the entry ``last``."""
         if self._port.fenced.value:
             return  # It must not help to outvote another member.
-        own = StateDigest(last, self._code, Digest.from_bytes(digest))
+        own = StateDigest(last, self._code, Digest.hash(digest))
         _remember(self._own, own)
-        if self._has_old_events:
-            self._old_events_index = last.index
         for bond in self._peers():
             bond.send(own)
         for peer, digests in self._received.items():
@@ -230,20 +194,19 @@ class StateDigests:
         self._received.pop(bond.remote, None)
 
     def _judge(self, own: StateDigest) -> None:
-        events_count = own.last.index > self._old_events_index
-        if self._is_outvoted(own, _STATE) or (events_count and self._is_outvoted(own, _EVENTS)):
+        if self._is_outvoted(own):
             self.on_outvoted(own.last.index)
 
-    def _is_outvoted(self, own: StateDigest, half: slice) -> bool:
+    def _is_outvoted(self, own: StateDigest) -> bool:
         view = self._port.view
         voters = view.configuration.voters if view is not None else ()
         against = Counter(
-            theirs.digest[half]
+            theirs.digest
             for peer in {PeerId.from_bytes(voter.peer) for voter in voters}
             for theirs in self._received.get(peer, ())
             if (theirs.last, theirs.code) == (own.last, own.code)
         )
-        del against[own.digest[half]]
+        del against[own.digest]
         # A sole voter against a learner does not show which of them is wrong.
         return max(against.values(), default=0) > max(len(voters) // 2, 1)
 

@@ -15,11 +15,6 @@ from mosaik.state_machine.values.event_codec import encode_event_value
 _MARK: Final = b"\0events"
 
 
-def is_event_chunk(chunk: bytes) -> bool:
-    """Return True if a chunk of a snapshot belongs to the event history."""
-    return chunk.startswith(_MARK)
-
-
 def encode_event(key: str, value: object) -> tuple[str, bytes]:
     """Return an event as effects hold it, or raise `CodecError`."""
     try:
@@ -43,6 +38,6 @@ def restore_events(history: EventHistory, chunks: Iterable[bytes]) -> Iterator[b
     first = next(remaining, None)
     remaining = remaining if first is None else chain([first], remaining)
     history.clear()
-    if first is not None and is_event_chunk(first):
+    if first is not None and first.startswith(_MARK):
         history.restore(chunk.removeprefix(_MARK) for chunk in remaining)
     return remaining

@@ -13,7 +13,6 @@ case, so a command that is rejected does not fire again.
 If the command *fails*, the effects also set the timer again, with a delay that doubles up to a limit. It thus
 moves behind every timer that is due. A row of another collection, at the timer's new place, counts the
 failures, and is removed with the timer.
-A leader of mosaik 0.10 left the row behind when it removed the timer, so a row without a timer is ignored.
 
 A timer may drive a sweep, whose row is likewise removed with it; see `sweeps`.
 """
@@ -188,8 +187,9 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
     if (failures := rows.collections.get(_FAILURES)) is not None:
         for places, _, _ in failures.scan():
             for place in places:
-                if (row := rows.collections[TIMERS].get(place)) is not None:
-                    yield _timer(place, *row)
+                row = rows.collections[TIMERS].get(place)
+                assert row is not None
+                yield _timer(place, *row)
 
 
 def retry_changes(

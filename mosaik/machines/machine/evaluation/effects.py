@@ -14,15 +14,10 @@ class CommandStatus(IntEnum):
 
     SUCCEEDED = 0
     REJECTED = 1
+    #: It leaves its idempotency key unused, so a repeat runs again.
     FAILED = 2
     #: It needs a version that is not in force, and did not run. The result is the message in UTF-8.
     TOO_NEW = 3
-    #: It failed, and did not use up its idempotency key, as `FAILED` does.
-    FAILED_KEY_UNUSED = 4
-
-    @property
-    def is_failure(self) -> bool:
-        return self in (CommandStatus.FAILED, CommandStatus.FAILED_KEY_UNUSED)
 
 
 class CommandEffects(msgspec.Struct, array_like=True, gc=False):

@@ -44,7 +44,6 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.schedule import (
-    MAX_TIMER_COMMAND,
     CancelTimer,
     FireTimer,
     RetryTimer,
@@ -153,8 +152,6 @@ class Runner:
         self.next_pool: PagePool | None = None
         self.decoded_limit: int | None = None
         self.history: Final = EventHistory()
-        #: No event after this revision is of mosaik 0.9.
-        self._old_events_revision = 0
         self.current: Final = _Current()
         self.settings: Final = SettingsGuard(machine, definition.stored_names, definition.local)
         #: Lets any thread fork the applied rows between two entries.
@@ -406,7 +403,7 @@ class Runner:
         except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the command
             if isinstance(error, TimeLimitExceeded):
                 error.args = (text_of(error) + transaction.describe_large_row(),)
-            if timer is not None and len(timer.command) <= MAX_TIMER_COMMAND:  # 0.10 had no limit.
+            if timer is not None:
                 failures = TimerFailures(type(error).__name__, attempts + 1)
                 fired += draft.retry_timer(timer, failures, context.time_ms, sweep)
             site = self.site_of(error, context)
@@ -660,7 +657,6 @@ class Runner:
         self.discard_staged()
         self._plain.clear()
         self.history.clear()
-        self._old_events_revision = 0
         with self._changing:
             old, self.rows = self.rows, Rows(self.next_pool)
         old.clear()
@@ -701,14 +697,6 @@ class Runner:
         rows = Rows(self.next_pool)
         rows.restore(restore_events(self.history, remaining))
         self.rows = rows
-        # A snapshot does not say where its events came from. But the conversion of 0.9's data always
-        # defined this row, which otherwise only a migration does.
-        if MIGRATED in rows.heads:
-            self._old_events_revision = self.history.revision
-
-    def may_hold_old_events(self) -> bool:
-        """Return True while the history has restored events that may be of mosaik 0.9."""
-        return self.history.compacted < self._old_events_revision
 
 
 def _succeeded(result: int | None, changes: list[Change]) -> Evaluated:

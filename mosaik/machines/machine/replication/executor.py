@@ -20,7 +20,7 @@ from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.state_machine import StateMachine, result_codec_of
 
 #: How the metrics name each `CommandStatus`.
-_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "failed")
+_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
 
 
 class EffectsExecutor(ReplicaExecutor):
@@ -90,7 +90,7 @@ class EffectsExecutor(ReplicaExecutor):
             if effects.status:  # It has not succeeded.
                 if effects.status is CommandStatus.TOO_NEW:
                     return results or [VersionNotInForce(result.decode())]
-                if effects.status is CommandStatus.FAILED_KEY_UNUSED:
+                if effects.status is CommandStatus.FAILED:
                     self._key = b""
             self._runner.apply(effects)
             if type(result) is bytes:

@@ -116,13 +116,13 @@ async def test_difference_without_majority_is_reported_until_states_are_equal(
     assert (await groups[2].inspect()).diverged == {}
 
 
-async def test_member_with_results_cached_by_0_9_0_is_equal_and_answers_retry(
+async def test_member_with_results_cached_as_tokens_is_equal_and_answers_retry(
     form: Form, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     groups = await form([KeyValue() for _ in range(3)])
     old, new, _ = (group._running.host.applier.sessions for group in groups)
     command = Transaction(then=(Put("a", b"1"),))
-    with monkeypatch.context() as patch:  # This leaves the table that an old snapshot restores.
+    with monkeypatch.context() as patch:
         patch.setattr(old, "codec", ResultCodec([KeyValue().result_type]))
         first = await groups[0].execute(command, idempotency_key="once")
     retry = await groups[0].execute(command, idempotency_key="once")

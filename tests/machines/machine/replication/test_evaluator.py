@@ -32,23 +32,6 @@ from tests.planting import Change, edits, returns, skips
 from tests.waiting import turns
 
 SETTINGS = ConsensusConfig(election_timeout=2.0, forward_timeout=2.0)
-#: Entries that 0.10.0 wrote: `SLOW` failed under an idempotency key, and was repeated.
-FAILURE_OF_0_10 = bytes.fromhex(
-    "c107000001489402c5014183a56e616d65739292ad6d6f7361696b2e6572726f7273b154696d654c696d697445786365"
-    "6564656492ad6d6f7361696b2e6572726f7273ad436f6d6d616e644661696c6564a9617267756d656e74739192c4e0d9"
-    "de69742072616e20666f72206d6f7265207468616e20302e3520732c2077686963682064656c61797320746865206865"
-    "61727462656174732c20616e6420686164206e6f206566666563742e20446f206e6f742077616974206f7220646f2049"
-    "2f4f20696e2069742e20546f75636820666577657220726f7773207065722063616c6c2c206173207769746820546162"
-    "6c652e72616e6765286c696d69743d2e2e2e292c206f7220726169736520656c656374696f6e5f74696d656f75742c20"
-    "6f6620776869636820746865206c696d697420697320612071756172746572a0aa61747472696275746573809090c104"
-    "000000000000000200000000000000000000000000000001000000000000000100000000000000000000000000000000"
-    "000000000000000084a140a3616464a6616d6f756e7401a3637075cb3fe3333333333333a477616c6c00"
-)
-REPEAT_OF_0_10 = bytes.fromhex(
-    "c10700000000c10400000000000000020000000000000000000000000000000100000000000000020000000000000000"
-    "0000000000000000000000000000000084a140a3616464a6616d6f756e7401a3637075cb3fe3333333333333a477616c"
-    "6c00"
-)
 
 
 class Clocks:
@@ -281,15 +264,6 @@ async def test_failure_leaves_its_key_unused_but_not_its_sequence_number() -> No
     leader.expect("run -1; 6 raises Rejected; 7 repeats 6")
 
 
-async def test_failure_that_0_10_has_logged_keeps_its_key_for_ever() -> None:
-    leader = Leader()
-    leader.append(EntryKind.COMMAND, FAILURE_OF_0_10)
-    leader.append(EntryKind.COMMAND, REPEAT_OF_0_10)
-    leader.commit()
-    leader.commit_with_key(3, SLOW)
-    leader.expect("2 raises TimeLimitExceeded; 3 repeats 2; 4 repeats 2")
-
-
 async def test_migration_appears_with_its_version_and_commands_wait_for_it() -> None:
     leader = Leader()
     leader.submit(1, Tally.add(1))
@@ -356,15 +330,11 @@ async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> Non
         ),
         (
             test_failure_leaves_its_key_unused_but_not_its_sequence_number,
-            edits(Tip._apply_commands, "self._leave_key_unused(effects)", "logged"),
+            edits(Tip._apply_commands, 'self._key = b""', "pass"),
         ),
         (
             test_failure_leaves_its_key_unused_but_not_its_sequence_number,
             edits(EffectsExecutor._apply_commands, 'self._key = b""', "pass"),
-        ),
-        (
-            test_failure_that_0_10_has_logged_keeps_its_key_for_ever,
-            edits(EffectsExecutor._apply_commands, "FAILED_KEY_UNUSED", "FAILED"),
         ),
         (
             test_parts_hold_back_snapshots_until_a_new_term_discards_them,

@@ -140,7 +140,7 @@ class ReplayExecutor(ReplicaExecutor):
             for command, context in zip(commands[len(results) :], contexts, strict=False):
                 try:
                     result = self._isolated(apply, command, context)
-                except ERROR_RESULTS as rejection:  # In a log of 0.10, both were rejections.
+                except ERROR_RESULTS as rejection:
                     result = detach(rejection)
                 if encoded is not None and type(result) not in ATOMS:
                     encoded[len(results)] = self._sessions.codec.encode(result)

@@ -23,9 +23,8 @@ running, and gets its answer when it is applied.
 reaches the caller from the applied log. Queries, watches and snapshots see only the applied state. If the
 entry is lost, the next leader runs the command again: it takes effect once, but may run several times.
 
-**A failure leaves its idempotency key unused.** Every member computes the table of keys, and in logs
-of mosaik 0.10 a failure used up its key. So the entry says which applies. A failure always uses up its
-sequence number, so one call has one outcome.
+**A failure leaves its idempotency key unused**, so a repeat runs again. It does use up its sequence number,
+so one call has one outcome.
 
 **Order.** Batches wait in one queue, and are accepted in parts of one slice each. If one cannot be
 appended, the whole queue is refused, so that nothing overtakes it. The senders then retry.

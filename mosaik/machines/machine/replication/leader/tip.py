@@ -5,8 +5,6 @@ from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from mosaik.consensus import Position
 from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, VersionNotInForce
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
@@ -143,8 +141,8 @@ class Tip(Executor):
         )
         for command, context in zip(commands, self._contexts(entries), strict=True):
             effects, logged, _ = isolated(evaluate, command, context, next(numbers, None))
-            if self._key and effects.status is CommandStatus.FAILED:
-                logged = self._leave_key_unused(effects)
+            if effects.status is CommandStatus.FAILED:
+                self._key = b""
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
             if effects.status is CommandStatus.TOO_NEW:
@@ -155,11 +153,6 @@ class Tip(Executor):
             if self._must_yield(until):
                 break
         return results
-
-    def _leave_key_unused(self, failure: CommandEffects) -> bytes:
-        """Return effects that let a repeat run again."""
-        self._key = b""
-        return encode_effects(replace(failure, status=CommandStatus.FAILED_KEY_UNUSED))
 
     def _run(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
         """Run a command. ``number`` is its session and sequence number, or None."""

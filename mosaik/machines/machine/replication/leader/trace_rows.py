@@ -7,7 +7,8 @@ derives the changes of these rows from a command's effects, once the outcome is 
 entry has room. So they count towards no limit of the application. They are ordinary changes, which every
 member applies. A collection is dropped with its last row.
 
-A row may outlive its owner, for example if mosaik 0.10 once led. It is removed when it has become the first.
+A row outlives its owner if a migration removes that, or if the entry has no room for the change. It is
+removed when it has become the first.
 """
 
 from collections.abc import Callable, Sequence
