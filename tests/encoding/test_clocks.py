@@ -1,7 +1,7 @@
 """The text of a time, and the decoder that reads it in an argument of a `Machine`."""
 
 # The types here are built from variables.
-# pyright: reportInvalidTypeForm=false
+# pyright: reportInvalidTypeForm=false, reportOperatorIssue=false
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -63,7 +63,7 @@ def test_time_is_written_and_read_as_rfc_9557_text(text: str) -> None:
 
 
 OFFSETS: Final = st.timedeltas(-23 * HOUR, 23 * HOUR) | st.sampled_from([HOUR, -HOUR, 0 * HOUR])
-ZONES: Final = st.one_of(
+ZONES: Final[st.SearchStrategy[Any]] = st.one_of(
     st.none(),
     st.sampled_from(["Europe/Berlin", "Europe/Dublin", "Africa/Monrovia", "UTC"]).map(ZoneInfo),
     st.builds(timezone, OFFSETS),
@@ -93,7 +93,7 @@ def test_str_that_looks_like_a_time_does_not_select_the_other_decoder() -> None:
 
 class Row(NamedTuple):
     at: datetime
-    count: int = 0
+    size: int = 0
 
 
 class Keys(TypedDict):

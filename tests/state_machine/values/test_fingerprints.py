@@ -1,7 +1,7 @@
 """The fingerprints of commands with times. Groups have stored these, so never record them again."""
 
 # The machines here are annotated with a variable.
-# pyright: reportInvalidTypeForm=false, reportUnknownParameterType=false
+# pyright: reportInvalidTypeForm=false, reportUnknownArgumentType=false, reportUnknownParameterType=false
 
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import Annotated, Any, Final
