@@ -257,8 +257,8 @@ async def test_check_backup_refuses_newer_format_and_other_files(
     path = tmp_path / "log.backup"
     await make_backup(source, path)
     good = path.read_bytes()
-    path.write_bytes(good[:4] + b"\0\3" + good[6:])
-    with pytest.raises(StorageMismatch, match="format 3"):
+    path.write_bytes(good[:4] + b"\0\4" + good[6:])
+    with pytest.raises(StorageMismatch, match="format 4"):
         check_backup(path)
     path.write_bytes(b"something else")
     with pytest.raises(StorageUnavailable, match="not a backup"):
