@@ -143,6 +143,7 @@ nav:
       - reference/cli.md
       - reference/node-command.md
       - reference/metrics.md
+      - reference/formats.md
       - reference/store-format.md
       - reference/etcd.md
       - reference/network.md
