@@ -160,9 +160,7 @@ class _LogRepair:
 
     @cached_property
     def _snapshots(self) -> list[SnapshotRef]:
-        log = inspect_log(self._engine, self._group).log
-        valid = self._files.list_valid(self._identity)
-        return [ref for ref in valid if not self._files.is_old(log, ref)]
+        return self._files.list_valid(self._identity)
 
     def _scan(self) -> list[Finding]:
         inspected = inspect_log(self._engine, self._group)
