@@ -6,6 +6,7 @@ import ast
 import re
 import subprocess
 import sys
+import tokenize
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -96,6 +97,27 @@ def test_every_mentioned_documentation_page_exists() -> None:
         if not (ROOT / page).exists()
     }
     assert missing == set()
+
+
+def old_releases_in(path: Path) -> set[str]:
+    """Return the numbers of releases before 0.13 in a file's names, strings and comments."""
+    release = re.compile(r"(?<![\d.])0[._](?:9|10|11|12)(?!\d)")
+    if not release.search(path.read_text("utf-8")):
+        return set()
+    with path.open("rb") as file:
+        texts = [it.string for it in tokenize.tokenize(file.readline) if it.type != tokenize.NUMBER]
+    return {found.replace("_", ".") for text in texts for found in release.findall(text)}
+
+
+def test_only_the_refusal_and_the_converter_name_old_releases() -> None:
+    allowed = (
+        "mosaik/primitives/old_release.py",
+        "mosaik/admin/convert/",
+        "mosaik/cli/log/convert.py",
+    )
+    others = (path for path in library() if not name(path).startswith(allowed))
+    found = {(name(path), release) for path in others for release in old_releases_in(path)}
+    assert found == {("mosaik/storage/backends/lmdb/engine.py", "0.9")}  # a version of LMDB
 
 
 def test_library_has_no_import_cycle() -> None:
