@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
+from contextvars import copy_context
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -309,7 +310,8 @@ def run_blocking(function: Callable[[], Awaitable[T]]) -> T:
     except RuntimeError:
         pass
     else:
-        return LastingExecutor(1, "mosaik admin").submit(asyncio.run, main()).result()
+        context = copy_context()  # It has the encryption keys in use.
+        return LastingExecutor(1, "mosaik admin").submit(context.run, asyncio.run, main()).result()
     return asyncio.run(main())
 
 
