@@ -33,6 +33,12 @@ def backup_path(location: str | os.PathLike[str], peer: bytes) -> Path:
     return target / f"mosaik-{short(peer)}-{timestamp}.backup"
 
 
+def require_new(path: Path) -> None:
+    """Raise the error of `write_backup` for a file that exists. Blocks."""
+    if path.exists():
+        raise _already_exists(path)
+
+
 async def write_backup(
     path: Path, pieces: AsyncIterator[bytes], report: Callable[[int], None] | None = None
 ) -> int:
@@ -44,8 +50,7 @@ async def write_backup(
     sharer = sharer_of(asyncio.get_running_loop())
     sharer.begin()  # aiofiles writes in threads.
     try:
-        if await run_io(path.parent, path.exists):
-            raise _already_exists(path)
+        await run_io(path.parent, lambda: require_new(path))
         return await _write(partial, path, pieces, report)
     except FileExistsError as error:
         raise StorageUnavailable(

@@ -46,7 +46,7 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -263,7 +263,10 @@ def _frame(kind: int, body: bytes) -> bytes:
 
 
 class BackupEncoder:
-    """The frames of one backup: `start`, then `log` for each log, and then `finish`."""
+    """The frames of one backup: `start`, then `log` for each log, and then `finish`.
+
+    `frames` takes the place of `log` for a log that is in no store.
+    """
 
     def __init__(self) -> None:
         self._digest = blake3()
@@ -281,30 +284,51 @@ class BackupEncoder:
         open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
     ) -> AsyncGenerator[bytes, None]:
         _require_snapshot(header)
-        yield self._hashed(_frame(_LOG, _log_codec.encode(header)))
+        yield self._log_frame(header)
         if (ref := header.snapshot) is not None:
             identity = header.identity
             async with open_archive(identity) as archive, aclosing(archive.read_raw(ref)) as blocks:
                 decoder = _decoder(identity, ref, archive.store.url)
                 async for block in blocks:
                     await run_in_thread(functools.partial(_decode_block, decoder, block))
-                    for start in range(0, len(block), _SLICE):
-                        yield self._hashed(_frame(_SNAPSHOT, block[start : start + _SLICE]))
+                    for frame in self._snapshot_frames(block):
+                        yield frame
                 decoder.finish()
         previous = header.last_pruned
         while previous.index < header.last_id.index:
             first, last = previous.index + 1, header.last_id.index
             run = await call(functools.partial(log.get_range, first, last, limit=_SLICE))
             previous = verify_run(previous, run)
-            self._count += len(run)
-            yield self._hashed(_frame(_ENTRIES, join_sealed(run)))
+            yield self._entries_frame(run)
         if previous != header.last_id:
             raise CorruptEntry(previous.index, "it is not the log's expected last entry")
+
+    def frames(
+        self, header: LogHeader, pieces: Iterable[bytes | list[Entry[Any]]]
+    ) -> Iterator[bytes]:
+        """Yield a log, given the bytes of its snapshot and then its entries. Neither is verified."""
+        yield self._log_frame(header)
+        for piece in pieces:
+            if isinstance(piece, bytes):
+                yield from self._snapshot_frames(piece)
+            else:
+                yield self._entries_frame(piece)
 
     def finish(self) -> bytes:
         return _frame(
             _TRAILER, _trailer_codec.encode(BackupTrailer(self._count, self._digest.digest()))
         )
+
+    def _log_frame(self, header: LogHeader) -> bytes:
+        return self._hashed(_frame(_LOG, _log_codec.encode(header)))
+
+    def _snapshot_frames(self, block: bytes) -> Iterator[bytes]:
+        for start in range(0, len(block), _SLICE):
+            yield self._hashed(_frame(_SNAPSHOT, block[start : start + _SLICE]))
+
+    def _entries_frame(self, run: Sequence[Entry[Any]]) -> bytes:
+        self._count += len(run)
+        return self._hashed(_frame(_ENTRIES, join_sealed(run)))
 
     def _hashed(self, piece: bytes) -> bytes:
         self._digest.update(piece)
@@ -416,16 +440,16 @@ def _read_log(path: Path, header: LogHeader) -> Iterator[Piece]:
             yield piece
 
 
-def read_backup(path: Path) -> Iterator[Piece]:
+def read_backup(path: Path, reader: type[BackupReader] | None = None) -> Iterator[Piece]:
     """Yield the decoded frames of a backup in order, each after it has been verified.
 
     The backup is known to be complete only after the last frame. Raises the same errors as
-    `check_backup`.
+    `check_backup`. ``reader`` is that of another format.
     """
     try:
         with path.open("rb") as file:
             read = _decrypting(file, path) if is_encrypted(path) else file.read
-            yield from _Reader(read, str(path)).pieces()
+            yield from (reader or BackupReader)(read, str(path)).pieces()
     except InvalidSnapshot as error:
         raise CorruptEntry(0, f"the backup {path} is corrupt: {error}") from error
     except OSError as error:
@@ -491,7 +515,7 @@ async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerat
             next(pieces)
             start = 0
 
-    pieces, magic = _Reader(functools.partial(_take, unread), name).pieces(), b""
+    pieces, magic = BackupReader(functools.partial(_take, unread), name).pieces(), b""
     async for block in blocks:
         magic += block[: len(_MAGIC) - len(magic)]
         if magic != _ENCRYPTED_MAGIC:
@@ -502,8 +526,12 @@ async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerat
         await run_in_thread(lambda: list(pieces))
 
 
-class _Reader:
+class BackupReader:
     """A single verifying pass over a backup file."""
+
+    #: The format, and what decodes the parts that depend on it.
+    version: ClassVar[int] = BACKUP_FORMAT
+    snapshot_decoder: ClassVar[type[Decoder]] = Decoder
 
     def __init__(self, read: Callable[[int], bytes], name: str) -> None:
         self._read = read
@@ -514,17 +542,30 @@ class _Reader:
         self._count = 0
         self._snapshot: Decoder | None = None
 
+    def decode_log_header(self, body: bytes) -> LogHeader:
+        """Decode the frame that begins a log, or raise `CodecError`."""
+        return _log_codec.decode(body)
+
+    def other_format_error(self, name: str, version: int) -> StorageMismatch:
+        """Return the refusal of a backup that has another format."""
+        if version < BACKUP_FORMAT:
+            return old_data_error(f"the backup {name}")
+        return StorageMismatch(
+            f"the backup {name} has format {version}, but this version of mosaik reads only up to "
+            f"{BACKUP_FORMAT}; upgrade mosaik"
+        )
+
     def pieces(self) -> Iterator[Piece]:
         self._read_preamble()
         kind, body = self._frame()
         if kind != _HEADER:
             raise self._corrupt("it has no header")
-        yield self._decode(_header_codec, body)
+        yield self._decode(_header_codec.decode, body)
         while True:
             kind, body = self._frame()
             if kind == _LOG:
                 self._finish_log()
-                yield self._begin_log(self._decode(_log_codec, body))
+                yield self._begin_log(self._decode(self.decode_log_header, body))
             elif kind == _SNAPSHOT:
                 if self._snapshot is None:
                     raise self._corrupt("it has a snapshot that no log header names")
@@ -534,7 +575,7 @@ class _Reader:
                 yield self._run(body)
             elif kind == _TRAILER:
                 self._finish_log()
-                yield self._finish(self._decode(_trailer_codec, body))
+                yield self._finish(self._decode(_trailer_codec.decode, body))
                 return
             else:
                 raise self._corrupt(f"it has a frame of unknown kind {kind}")
@@ -544,13 +585,8 @@ class _Reader:
         if len(header) < _PREAMBLE.size or not header.startswith(_MAGIC):
             raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
         version = _PREAMBLE.unpack(header)[1]
-        if version > BACKUP_FORMAT:
-            raise StorageMismatch(
-                f"the backup {self._name} has format {version}, but this version of "
-                f"mosaik reads only up to {BACKUP_FORMAT}; upgrade mosaik"
-            )
-        if version < BACKUP_FORMAT:
-            raise old_data_error(f"the backup {self._name}")
+        if version != self.version:
+            raise self.other_format_error(self._name, version)
         self._digest.update(header)
 
     def _frame(self) -> tuple[int, bytes]:
@@ -570,9 +606,9 @@ class _Reader:
             self._digest.update(body)
         return kind, body
 
-    def _decode(self, codec: Codec[T], body: bytes) -> T:
+    def _decode(self, decode: Callable[[bytes], T], body: bytes) -> T:
         try:
-            return codec.decode(body)
+            return decode(body)
         except CodecError as error:
             raise self._corrupt(str(error)) from error
 
@@ -596,7 +632,10 @@ class _Reader:
         if ref is not None and ref.last_included.index > header.last_id.index:
             raise self._corrupt("a log ends before its snapshot")
         self._log, self._last_id = header, header.last_pruned
-        self._snapshot = _decoder(header.identity, ref) if ref is not None else None
+        self._snapshot = None
+        if ref is not None:
+            group = header.identity.group
+            self._snapshot = self.snapshot_decoder(ref.name, url="", group=group, expected=ref)
         return header
 
     def _finish_log(self) -> None:
