@@ -86,6 +86,7 @@ nav:
       - how-to/index-records.md
       - how-to/change-many-rows.md
       - how-to/upgrade-an-application.md
+      - how-to/upgrade-from-0.12.md
       - how-to/inspect-the-state.md
       - how-to/import-and-export.md
       - how-to/search-for-bugs.md

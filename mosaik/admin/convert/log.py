@@ -1,0 +1,173 @@
+"""Convert one log: its snapshot, and the entries after it.
+
+Theory of operation
+-------------------
+The entries that the snapshot covers are left out. The others keep their indices, terms and times, and are
+sealed again, so all checksums from the first changed entry on are new.
+
+A `Machine` runs no command again, because its entries hold their effects. Its snapshot must have its newest
+record, so that one schema describes all calls. Any other machine replays its commands, which stay as they
+are. It sees the new checksums, and `KeyValue` derives the ids of its leases from one of them.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Any, Final, cast
+
+from msgspec import Raw
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
+from mosaik.admin.convert.old_formats import (
+    OLD_LAYOUTS,
+    Inconvertible,
+    LogPieces,
+    OldLogHeader,
+    old_record_codec,
+    read_configuration,
+    snapshot_chunks,
+)
+from mosaik.admin.convert.record import convert_record
+from mosaik.admin.convert.rows import RowConverter
+from mosaik.admin.convert.tags import convert_result
+from mosaik.consensus import advance_metadata, starts_cluster
+from mosaik.groups.runtime.machine.idempotency import KeyRecord
+from mosaik.groups.runtime.machine.session_table import SessionState
+from mosaik.groups.runtime.snapshots.contents import LAYOUT
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
+from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
+from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.membership import configuration_codec
+from mosaik.primitives.session_header import split_effects, with_effects
+from mosaik.storage.backup.format import LogHeader, start_at_snapshot
+from mosaik.storage.snapshots.format import Encoder, Header
+
+#: Commands by which a record is known to be that of `KeyValue`, whose signature depends on its limits.
+_LEASE_COMMANDS: Final = frozenset(("Grant", "Renew", "ForceRevoke"))
+_NEW_SNAPSHOT: Final = (
+    "Under 0.12.0, run `mosaik upgrade` and then `mosaik snapshot`, and back up again without "
+    "--history"
+)
+
+
+class LogConverter:
+    """One pass over an old log. Its methods raise `Inconvertible`.
+
+    Attributes:
+        replays_resealed: Whether the machine will apply entries that have new checksums.
+    """
+
+    def __init__(self, old: OldLogHeader) -> None:
+        if not old.hard_state.log_format:
+            raise Inconvertible(
+                "mosaik 0.9 wrote it. Upgrade the group through each release up to 0.12.0, and back up again"
+            )
+        if old.record.is_of_machine and not old.record.contents:
+            raise _older_machine()
+        self._old = old
+        self._snapshot = old.snapshot
+        self._metadata, self._last = SnapshotMetadata(), LogId()
+        if old.snapshot is not None:
+            self._metadata = replace(old.snapshot.metadata, machine=convert_record(old.record))
+            self._last = old.snapshot.last_included
+        self._rows = RowConverter(self._metadata.machine) if old.record.contents else None
+        self._has_resealed_start = False
+        self.replays_resealed = False
+
+    def convert(self, pieces: LogPieces) -> LogPieces:
+        """Yield the pieces of the new log."""
+        for is_snapshot, part in groupby(pieces, lambda piece: isinstance(piece, bytes)):
+            if is_snapshot and self._old.snapshot is not None:
+                yield from self._convert_snapshot(self._old.snapshot, cast("Iterator[bytes]", part))
+                continue
+            for run in cast("Iterator[list[Entry[Any]]]", part):
+                if new := [self._entry(each) for each in run if each.index > self._last.index]:
+                    yield new
+        is_key_value = _LEASE_COMMANDS.issubset(dict(self._metadata.machine.schema))
+        if is_key_value and self._has_resealed_start:
+            raise Inconvertible(
+                f"its leases would get other ids, because no snapshot has them. {_NEW_SNAPSHOT}"
+            )
+
+    def header(self) -> LogHeader:
+        """Return the header of the new log, once `convert` has ended."""
+        old = self._old
+        hard_state = replace(old.hard_state, log_format=LOG_FORMAT)
+        header = LogHeader(old.identity, hard_state, old.last_pruned, self._last, old.term_starts)
+        return header if self._snapshot is None else start_at_snapshot(header, self._snapshot)
+
+    # -- the snapshot -------------------------------------------------------------------------------
+
+    def _convert_snapshot(self, ref: SnapshotRef, blocks: Iterator[bytes]) -> Iterator[bytes]:
+        group = self._old.identity.group
+        encoder = Encoder(Header(group, ref.last_included, self._metadata))
+        yield encoder.start()
+        for chunk in self._chunks(snapshot_chunks(group, ref, blocks)):
+            encoder.add(chunk)
+            while encoder.has_block:
+                yield encoder.block()
+        yield encoder.finish()
+        self._snapshot = encoder.ref(ref.name)
+
+    def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        if next(chunks, b"") not in OLD_LAYOUTS:
+            raise ValueError("the snapshot has an unknown layout")
+        yield encode(LAYOUT)
+        # The sessions stay, because they decide which of the later entries are duplicates.
+        while rows := decode(next(chunks, b""), type=list[Raw]):
+            yield encode([*map(_convert_session_row, rows)])
+        yield encode([])
+        if (first := next(chunks, None)) is None:
+            return
+        if first == SNAPSHOT_MARK and self._rows is None:
+            raise _older_machine()
+        yield first
+        yield from chunks if self._rows is None else self._rows.snapshot(chunks)
+
+    # -- entries ------------------------------------------------------------------------------------
+
+    def _entry(self, old: Entry[Any]) -> Entry[Any]:
+        payload = self._payload(old)
+        new = seal(old.kind, old.index, old.term, old.time_ms, payload, self._last.checksum)
+        if new.checksum != old.checksum and self._rows is None:
+            self.replays_resealed = True
+            self._has_resealed_start |= starts_cluster(self._metadata, new.index)
+        self._metadata = advance_metadata(self._metadata, new)
+        self._last = LogId(new.term, new.index, new.checksum)
+        return new
+
+    def _payload(self, entry: Entry[Any]) -> bytes:
+        payload = entry.payload
+        if entry.kind is EntryKind.CONFIG:
+            return configuration_codec.encode(read_configuration(payload))
+        if entry.kind is EntryKind.MIGRATION:
+            raise _upgrade_after_snapshot(entry)
+        if entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION) and payload:
+            record = old_record_codec.decode(payload)
+            if record.is_of_machine or self._rows is not None:
+                raise _upgrade_after_snapshot(entry)
+            return machine_record_codec.encode(convert_record(record))
+        effects, rest = split_effects(payload)
+        if not effects:
+            return payload
+        if self._rows is None:
+            raise _older_machine()
+        return with_effects(self._rows.effects(effects), rest)
+
+
+def _convert_session_row(row: Raw) -> object:
+    state = decode(row, type=SessionState) if b"mosaik." in bytes(row) else None
+    return (
+        replace(state, result=convert_result(state.result)) if isinstance(state, KeyRecord) else row
+    )
+
+
+def _older_machine() -> Inconvertible:
+    return Inconvertible(f"a release before 0.12 has recorded its Machine. {_NEW_SNAPSHOT}")
+
+
+def _upgrade_after_snapshot(entry: Entry[Any]) -> Inconvertible:
+    return Inconvertible(
+        f"no snapshot covers entry {entry.index}, which starts or upgrades its Machine. {_NEW_SNAPSHOT}"
+    )
