@@ -128,7 +128,8 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
 def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     """Add the test's cost, as `tests.landing` defines it, to its report."""
     yield
-    wall, cpu = (now - began for now, began in zip(read_clocks(), item.stash[BEGAN], strict=True))
+    began, ended = item.stash[BEGAN], read_clocks()
+    wall, cpu = ended[0] - began[0], ended[1] - began[1]
     # The wall time of a simulation is mostly spent waiting for a core.
     cost = cpu if is_simulation(item) else max(cpu, wall / 2)
     item.user_properties.append(("cost", f"{cost:.2f} {item.nodeid}"))

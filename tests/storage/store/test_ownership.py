@@ -172,10 +172,11 @@ def test_foreign_lmdb_database_is_refused_untouched(tmp_path: Path) -> None:
 def test_store_of_newer_format_is_refused(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metadata, "FORMAT", 3)
+    newer = metadata.FORMAT + 1
+    monkeypatch.setattr(metadata, "FORMAT", newer)
     open_disk(disk, tmp_path).close()
     monkeypatch.undo()
-    with pytest.raises(StorageMismatch, match="format 3"):
+    with pytest.raises(StorageMismatch, match=f"format {newer}"):
         open_disk(disk, tmp_path)
 
 
