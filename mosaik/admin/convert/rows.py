@@ -110,7 +110,7 @@ class RowConverter:
                 yield chunk
                 for places, keys, values in map(decode, columns):
                     if head.name == TIMERS:
-                        failed += filter(failures.__contains__, places)
+                        failed += [place for place in places if place in failures]
                     pairs = zip(places, values, strict=True)
                     yield encode([places, keys, [self._value(head.name, *it) for it in pairs]])
             else:

@@ -79,7 +79,8 @@ def _in_part(part: Part | None, path: str, value: bytes, *, is_sorted: bool) -> 
     items = [*map(bytes, split)]
     if (record := _record_of(part, items, is_map=is_map)) is not None:
         return _in_record(record, items, is_sorted=is_sorted)
-    if part.labels & _UNTYPED:
+    kinds = _kinds_of(part)
+    if kinds & _UNTYPED and kinds.isdisjoint(("map",) if is_map else ("array", "set", "tuple")):
         return value
     steps = ("key", "value") if is_map else ("item",) if "item" in part.items else range(len(items))
     items = [
@@ -88,7 +89,7 @@ def _in_part(part: Part | None, path: str, value: bytes, *, is_sorted: bool) -> 
     ]
     if is_map:
         items = [key + each for key, each in zip(items[::2], items[1::2], strict=True)]
-    if is_sorted and (is_map or "set" in _kinds_of(part)):
+    if is_sorted and (is_map or "set" in kinds):
         items.sort()
     return _joined(items, is_map=is_map)
 

@@ -284,12 +284,20 @@ class Booking(msgspec.Struct, frozen=True):
 class Ledger(StateMachine[Booking, None, list[Booking]]):
     """A plain machine without snapshots. Each call returns all bookings so far."""
 
-    command_type = Booking
-    query_type = None
-    result_type = list[Booking]
-
     def __init__(self) -> None:
         self.bookings: list[Booking] = []
+
+    @property
+    def command_type(self) -> Any:
+        return Booking
+
+    @property
+    def query_type(self) -> Any:
+        return None
+
+    @property
+    def result_type(self) -> Any:
+        return list[Booking]
 
     def signature(self) -> Digest:
         return Digest("recorded.Ledger")
@@ -306,7 +314,9 @@ class Ledger(StateMachine[Booking, None, list[Booking]]):
 
 
 class SecondLedger(Ledger):
-    version = 2
+    @property
+    def version(self) -> int:
+        return 2
 
     def migrate(self, version: int) -> None:
         self.bookings.append(Booking(TIMES["UTC"], "migrated"))

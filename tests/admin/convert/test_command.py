@@ -38,7 +38,7 @@ from mosaik.state_machine.values.classes import Header
 from mosaik.storage.backup.format import check_backup, is_encrypted, read_runs, read_snapshot_chunks
 from tests.admin.convert.machines import LOOKALIKE
 from tests.admin.convert.support import OUTPUT, WITH_KEY, convert, encryption_key
-from tests.planting import edits
+from tests.planting import edits, returns
 
 Output = pytest.CaptureFixture[str]
 
@@ -160,7 +160,7 @@ def test_retired_keys_of_any_member_stay_retired(monkeypatch: pytest.MonkeyPatch
     chosen, other = two_copies()[::-1]
     other = other._replace(header=replace(other.header, key_floor=2))
     group = chosen.header.identity.group
-    monkeypatch.setattr(run, "_survey", lambda *_: ({group}, {group: [other, chosen]}))
+    returns(run._survey, ({group}, {group: [other, chosen]})).plant(monkeypatch)
     (log,) = convert("lmdb").logs
     assert (log.source, log.header.key_floor) == (chosen, 2)
 
@@ -184,6 +184,15 @@ def test_possible_time_without_a_recorded_type_is_refused(name: str) -> None:
     assert converter.in_call(described) == described
     with pytest.raises(Inconvertible, match="has not recorded that type"):
         converter.in_call(encode({"@": name, "added": LOOKALIKE}))
+
+
+def test_time_in_a_typed_container_beside_any_is_converted() -> None:
+    schema = {"note": "record with @='note'", "note.at": "any | array", "note.at[item]": "datetime"}
+    converter = times.Times(schema)
+    new = encode({"@": "note", "at": ["2026-03-01T00:30:00+01:00[Europe/Berlin]"]})
+    assert converter.in_call(encode({"@": "note", "at": [LOOKALIKE]})) == new
+    untyped = encode({"@": "note", "at": {"key": LOOKALIKE}})
+    assert converter.in_call(untyped) == untyped
 
 
 def converted_rows(*changes: Change) -> Rows:

@@ -40,7 +40,7 @@ from tests.admin.convert.support import (
     join,
     restored_node,
 )
-from tests.planting import Bug, bug, edits, replaces, returns
+from tests.planting import Bug, bug, edits, replaces
 
 #: A plain machine gets a zoned time as its instant, in both releases.
 NIGHT_IN_UTC: Final = NIGHT.astimezone(UTC)
@@ -202,7 +202,10 @@ BUGS: Final[list[tuple[Bug, Callable[[], Awaitable[None]]]]] = [
         check_timers_and_tasks,
     ),
     (
-        bug("converts whatever looks like a time", returns(times._kinds_of, {"datetime", "time"})),
+        bug(
+            "converts whatever looks like a time",
+            edits(times._in_scalar, "cls.__name__ not in _kinds_of(part)", "False"),
+        ),
         check_timers_and_tasks,
     ),
     (
