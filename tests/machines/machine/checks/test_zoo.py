@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_values_of_every_kind_fit_their_schema_and_outlast_a_restart() -> None:
-    machine: Any = zoo.machine_of(zoo.SPECIMENS)
+    machine = zoo.make_machine()
     harness: Any = MachineHarness(machine)
     harness.execute(machine.use())
     runner = harness.machine._mosaik_runner

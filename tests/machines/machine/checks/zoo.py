@@ -341,7 +341,7 @@ SPECIMENS = [
 ]
 
 
-def machine_of(specimens):
+def make_machine() -> Any:
     """Return a machine that has each type as an attribute, and as the rows of another."""
 
     class Base(Machine, name="zoo", version=2):
@@ -356,7 +356,7 @@ def machine_of(specimens):
         def use(self, urgency: Urgency = Urgency.LOW) -> None:
             self.spans["a"] = e.Span(1, 2)
             self.nested["a"]["b"] = self.late = 1
-            for number, (_, *values) in enumerate(specimens):
+            for number, (_, *values) in enumerate(SPECIMENS):
                 setattr(self, f"whole{number}", deepcopy(values[-1]))
                 setattr(self, f"rows{number}", dict(enumerate(map(deepcopy, values))))
 
@@ -365,7 +365,7 @@ def machine_of(specimens):
             return "\n".join(e.describe(deepcopy(getattr(self, name))) for name in types)
 
     types, body = {}, {"__module__": __name__}
-    for number, (of, first, *_) in enumerate(specimens):
+    for number, (of, first, *_) in enumerate(SPECIMENS):
         types |= {f"whole{number}": of, f"rows{number}": dict[int, of]}
         body |= {f"whole{number}": first, f"rows{number}": {}}
     keywords = {"name": "zoo", "version": 2}
