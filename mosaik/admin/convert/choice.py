@@ -7,6 +7,9 @@ needs the backups of a majority of the voters in its newest configuration. No vo
 newer log, so each would vote for it, and an elected leader has every committed entry. That holds only if
 those members stay stopped, so the backup of a running member is no vote.
 
+Nor is the backup of a member that has run again since. The files cannot rule that out, but two signs
+often show it: another member saw it acknowledge more, or has an entry that is newer than the backup.
+
 A backup does not say which of its last entries were committed. They all take effect in the new cluster, as
 they would under a new leader. Their callers were never told that they had failed.
 
@@ -31,15 +34,25 @@ from mosaik.admin.force_new.survey import (
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.primitives.membership import Configuration
+from mosaik.storage.backup.point import Moment, format_time
 
 
 class LogCopy(NamedTuple):
-    """One member's log in a backup, with its newest configuration. ``is_hot`` if the member was running."""
+    """One member's log in a backup.
+
+    Attributes:
+        is_hot: Whether the member was running.
+        made_ms: The Unix time of the backup, by the member's clock.
+        configuration: The log's newest one.
+        end: The index and the log time of its last entry.
+    """
 
     path: Path
     is_hot: bool
+    made_ms: int
     header: OldLogHeader
     configuration: Configuration
+    end: Moment
 
 
 def choose_copy(copies: Sequence[LogCopy]) -> LogCopy:
@@ -58,11 +71,11 @@ def choose_copy(copies: Sequence[LogCopy]) -> LogCopy:
     ignored = ""
     for copy, log in zip(copies, logs, strict=True):
         running = "its member was running" if copy.is_hot else ""
-        if reason := log.record.problem or running or log.record.stale:
+        if reason := log.record.problem or running or log.record.stale or _outdated(copy, copies):
             ignored += f". {copy.path} does not count, because {reason}"
         else:
             counted.add(log.record.id)
-    remedy = "Stop all members, and back up more of them with `mosaik log backup` of mosaik 0.12.0"
+    remedy = "Stop all members, and then back them up with `mosaik log backup` of mosaik 0.12.0"
     if not eligible:
         raise ConfigError(f"{name}: no backup has a usable log{ignored}. {remedy}")
     best = copies[logs.index(choose_newest(eligible))]
@@ -78,6 +91,18 @@ def choose_copy(copies: Sequence[LogCopy]) -> LogCopy:
             "majority is lost for good, first recover the group under 0.12.0 with `mosaik recover`"
         )
     return best
+
+
+def _outdated(copy: LogCopy, copies: Sequence[LogCopy]) -> str:
+    """Describe an entry that was written after a backup was made, or return ""."""
+    for other in copies:
+        # Log time never decreases. Once a wrong clock has moved it into the future, it proves nothing.
+        if copy.made_ms < other.end.time_ms <= other.made_ms:
+            return (
+                f"by its host's clock it is older than the entry of {format_time(other.end.time)} "
+                f"in {other.path}"
+            )
+    return ""
 
 
 def _snapshot_index(copy: LogCopy) -> int:

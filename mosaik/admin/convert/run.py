@@ -25,9 +25,11 @@ from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageMismatch
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import Configuration
 from mosaik.storage.backup.file import backup_path, require_new, write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
+from mosaik.storage.backup.point import Moment
 
 
 class ConvertedLog(NamedTuple):
@@ -98,21 +100,26 @@ def _survey(
         known.update(backup.header.groups)
         for header, pieces in backup.logs():
             known.add(group := header.identity.group)
-            configuration = _newest_configuration(header, _counted(pieces, advance))
+            configuration, end = _read_to_end(header, _counted(pieces, advance))
             if header.hard_state.bootstrapped:
-                copy = LogCopy(path, backup.header.hot, header, configuration)
+                copy = LogCopy(
+                    path, backup.header.hot, backup.header.made_ms, header, configuration, end
+                )
                 copies.setdefault(group, []).append(copy)
     return known, copies
 
 
-def _newest_configuration(header: OldLogHeader, pieces: LogPieces) -> Configuration:
-    configs = header.snapshot.metadata.configs if header.snapshot is not None else ()
-    newest = configs[-1][1] if configs else Configuration()
+def _read_to_end(header: OldLogHeader, pieces: LogPieces) -> tuple[Configuration, Moment]:
+    """Return a log's newest configuration, and the moment of its last entry."""
+    metadata = header.snapshot.metadata if header.snapshot is not None else SnapshotMetadata()
+    newest = metadata.configs[-1][1] if metadata.configs else Configuration()
+    time_ms = metadata.time_ms
     for piece in pieces:
         for entry in piece if isinstance(piece, list) else ():
+            time_ms = entry.time_ms
             if entry.kind is EntryKind.CONFIG:
                 newest = read_configuration(entry.payload)
-    return newest
+    return newest, Moment(header.last_id.index, time_ms)
 
 
 def _counted(pieces: LogPieces, advance: ProgressCallback) -> LogPieces:

@@ -10,6 +10,7 @@ from mosaik.admin.convert.run import Conversion, ConvertedLog, convert_backups
 from mosaik.cli.options import encryption_option, group_id_of, json_option, offline_config_option
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.encoding.digest import short
+from mosaik.storage.backup.point import format_time
 
 _NOT_CARRIED_OVER: Final = {
     "events": "Events: a watch from an earlier revision gets Compacted.",
@@ -61,8 +62,8 @@ def _snapshot_index(log: ConvertedLog) -> int | None:
 def _lines(result: Conversion) -> Iterator[str]:
     yield f"{result.path}: {format_count(len(result.logs), 'log')}, {format_size(result.size)}"
     for log in result.logs:
-        group, last = short(log.header.identity.group), log.header.last_id.index
-        yield f"group {group}: up to entry {last}, from {log.source.path}"
+        group = short(log.header.identity.group)
+        yield f"group {group}: up to {log.source.end}, from {log.source.path}"
         if log.source.is_hot:
             yield "  Its member was running. Later commands are not included."
         if log.replays_resealed:
@@ -71,7 +72,7 @@ def _lines(result: Conversion) -> Iterator[str]:
         yield f"group {short(left_out)}: NOT CONVERTED; a node had it too, so convert its backups as well"
     yield "These do not carry over:"
     yield from (f"  {text}" for text in _NOT_CARRIED_OVER.values())
-    yield "Restore the file on one node with `mosaik log restore --new-cluster`."
+    yield "Restore the file on one voter of all these groups, with `mosaik log restore --new-cluster`."
 
 
 def _as_json(result: Conversion) -> dict[str, object]:
@@ -82,6 +83,7 @@ def _as_json(result: Conversion) -> dict[str, object]:
             "was_running": log.source.is_hot,
             "snapshot": _snapshot_index(log),
             "last_index": log.header.last_id.index,
+            "last_time": format_time(log.source.end.time),
             "new_checksums": log.replays_resealed,
         }
         for log in result.logs

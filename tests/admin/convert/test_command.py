@@ -151,6 +151,18 @@ def test_backup_from_before_its_member_acknowledged_more_is_no_vote() -> None:
         choice.choose_copy([one, with_hard_state(other, acked_positions=((replica, seen),))])
 
 
+def test_backup_from_before_another_members_last_entry_is_no_vote() -> None:
+    one, other = two_copies()
+    with pytest.raises(ConfigError, match=r"sqlite\.backup does not count.* older than the entry"):
+        choice.choose_copy([one._replace(made_ms=other.end.time_ms - 1), other])
+
+
+def test_log_time_in_the_future_outdates_no_backup() -> None:
+    one, other = two_copies()
+    ahead = other._replace(end=other.end._replace(time_ms=other.made_ms + 10**9))
+    assert choice.choose_copy([one, ahead]) == ahead
+
+
 def test_log_of_the_oldest_format_is_refused() -> None:
     with pytest.raises(Inconvertible, match=r"mosaik 0\.9"):
         LogConverter(with_hard_state(two_copies()[0], log_format=0).header)
