@@ -29,6 +29,7 @@ from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.storage.data_dir.rows import delete_rows
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log
@@ -139,6 +140,8 @@ def rebind_store(
     is_renamed = (old.key, old.machine) != (identity.key, identity.machine)
     if is_renamed and (unused := manifest.get(identity)) is not None:
         manifest.mark_reset(unused)  # After a crash, the node would refuse the moved log.
+    if old.key == identity.key and (floor := KeyFloor(data_dir, old.group).read()):
+        KeyFloor(data_dir, identity.group).raise_to(floor)  # Each machine has its own record.
     moved = files.rewrite(old, ref, identity, ref.metadata) if ref is not None else None
     with open_offline(location, data_dir=data_dir) as store:
         result = RebindResult(store.describe().url, rebind(store, identity, moved, group), identity)

@@ -15,10 +15,11 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import StorageMismatch
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import GroupConfig
-from mosaik.machines import Counter
+from mosaik.machines import Counter, NoOp
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.tickets import Es256SigningKey
 from mosaik.transport.identity import Identity
 from tests.storage.durability.restarts import KEY, add
@@ -248,3 +249,28 @@ def test_rebind_moves_the_log_to_an_unrelated_key(
     assert f"key: {KEY.lineage.hex()} -> {new.lineage.hex()}" in capsys.readouterr().out
     assert add(tmp_path / "node", "sqlite", key=new) == 2
     assert [each.key for each in Manifest(tmp_path / "node").entries()] == [new.lineage.hex()]
+
+
+@pytest.mark.parametrize("has_same_key", [True, False])
+def test_rebind_keeps_retired_keys_retired_unless_the_key_is_unrelated(
+    has_same_key: bool, tmp_path: Path
+) -> None:
+    data_dir, key = tmp_path / "node", GroupKey.generate()
+    old = GroupConfig(key, ConsensusConfig(), Counter().signature())
+    with closing(Identity.in_directory(data_dir)) as node:
+        identity = LogIdentity(
+            group=old.group_id, peer=node.peer, key=key.lineage, components=old.components
+        )
+        with closing(open_storage("sqlite", peer=node.peer, data_dir=data_dir)) as store:
+            store.log(identity).append([seal(EntryKind.BOOTSTRAPPED, 1, 1, 0, b"", 0)])
+    KeyFloor(data_dir, old.group_id).raise_to(1)
+    new_key = key.successor() if has_same_key else GroupKey.generate()
+    new_key.write_file(tmp_path / "group.key")
+    machine = NoOp() if has_same_key else Counter()
+    settings = tmp_path / "mosaik.toml"
+    text = SETTINGS.format(storage="sqlite", key="group.key", heartbeat=0.5)
+    settings.write_text(text.replace("Counter", type(machine).__name__))
+    assert main(["log", "rebind", "--config", str(settings)]) == 0
+    new = GroupConfig(new_key, ConsensusConfig(heartbeat_interval=0.5), machine.signature())
+    assert new.family != old.family
+    assert KeyFloor(data_dir, new.group_id).read() == (1 if has_same_key else 0)
