@@ -8,6 +8,7 @@ from typing import NamedTuple
 from mosaik.admin.inspect import StoreReport, inspect_store
 from mosaik.admin.node_store import node_store_url
 from mosaik.errors import StorageLocked, StorageMismatch, StorageUnavailable
+from mosaik.primitives.old_release import LEFT_UNCHANGED
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import deleting_storage
@@ -33,11 +34,10 @@ def delete_store(
     except StorageLocked:
         raise
     except (StorageMismatch, StorageUnavailable) as error:
-        report = StoreReport(url="", corruption=str(error))
+        report = StoreReport(url="", corruption=str(error).replace(LEFT_UNCHANGED, ""))
     entries: list[ManifestEntry] = []
-    with suppress(
-        StorageMismatch
-    ):  # No node of this release runs on a directory of an earlier format.
+    # No node of this release runs on a directory of an earlier format.
+    with suppress(StorageMismatch):
         entries = Manifest(data_dir.absolute()).entries() if data_dir is not None else []
     with deleting_storage(url, data_dir=data_dir) as deletion:
         is_current = any(

@@ -34,10 +34,10 @@ OLD_CLIENT: Final = (
 IF_OLD: Final = f"If it runs mosaik 0.12 or earlier, it must be upgraded. {_GUIDE}"
 #: Follows the error for a store in a layout that hides its format.
 IF_OLD_DATA: Final = f"If mosaik 0.12 or earlier wrote it: {_STEPS}"
+#: Ends an `old_data_error`. A command that deletes the data leaves it out.
+LEFT_UNCHANGED: Final = f", and is left unchanged. {_STEPS}"
 
 
 def old_data_error(what: str, url: str = "") -> StorageMismatch:
     """Return the refusal of ``what``, such as "the store"."""
-    return StorageMismatch(
-        f"{what} was written by mosaik 0.12 or earlier, and is left unchanged. {_STEPS}", url=url
-    )
+    return StorageMismatch(f"{what} was written by mosaik 0.12 or earlier{LEFT_UNCHANGED}", url=url)

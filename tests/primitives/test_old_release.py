@@ -153,9 +153,12 @@ async def test_new_backup_is_not_restored_into_old_directory(
     assert files() == before
 
 
-def test_old_store_can_be_deleted() -> None:
+def test_old_store_can_be_deleted(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "delete", "sqlite", "--data-dir", "plain", "--yes"]) == 0
     assert not Path("plain/sqlite.db").exists()
+    printed = capsys.readouterr().out
+    assert "written by mosaik 0.12" in printed
+    assert "left unchanged" not in printed
 
 
 @pytest.mark.parametrize("clusters", [None, {b""}])

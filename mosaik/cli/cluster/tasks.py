@@ -60,7 +60,7 @@ async def list_tasks(
         nothing += " match"
     if failed:
         if wanted["state"] not in (None, "failed"):
-            raise ConfigError(f"state must be one of failed, not {wanted['state']!r}")
+            raise ConfigError(f"pass either --failed or --state {wanted['state']}, not both")
         wanted["state"] = "failed"
     tasks = await operator.tasks.list(limit=limit, **wanted)
     print_result(tasks, _format_tasks(tasks, limit) if tasks else nothing, as_json=as_json)
