@@ -152,9 +152,9 @@ def backup(
 
 
 _NEW_CLUSTER_WARNING: Final = (
-    "This node will be the only voter. Do this only after permanent quorum loss:",
-    "acknowledged writes that are not in this backup will be lost. Surviving members",
-    "belong to the old cluster; run `mosaik log reset` on them to join the new one.",
+    "This node will be the only voter. Do this only if the old cluster will not run again:",
+    "acknowledged writes that are not in this backup will be lost. Its other members join",
+    "the new one with an empty log. Set their data aside, or run `mosaik log reset` on them.",
 )
 _REWIND_WARNING: Final = (
     "This node will be the only voter. Acknowledged writes after the point will be lost.",

@@ -115,7 +115,7 @@ def test_new_cluster_requires_confirmation(
     type_reply(monkeypatch, "yes")
     assert main(arguments) == 1
     output = capsys.readouterr().err
-    assert "only after permanent quorum loss" in output
+    assert "only if the old cluster will not run again" in output
     assert "nothing was changed" in output
     assert not (tmp_path / "lmdb").exists()
     type_reply(monkeypatch, "new")
