@@ -150,6 +150,7 @@ class Scenario:
         corrupt_tails: With `quorum_loss`, corrupt the last entries instead of wiping the disks. The
             group may continue if those entries were never acknowledged.
         upgrades: Restart nodes with newer code, and sometimes with older code, during the faults.
+        removals: The first release of a `Machine` has every addition. The next ones remove the enum member.
         exceptions: Send commands that change the state and then raise, and restart nodes with code
             that is fixed or broken again.
         coordination: Run `KeyValue` instead of `Map`. Each client is a process with a `Client`, and
@@ -182,6 +183,7 @@ class Scenario:
     quorum_loss: bool = False
     corrupt_tails: bool = False
     upgrades: bool = False
+    removals: bool = False
     exceptions: bool = False
     coordination: bool = False
     companion: bool = False

@@ -31,6 +31,7 @@ __all__: list[str] = []
 
 #: Without faults, more releases reach every member.
 _ROLLOUTS: Final = short_machine_run(faults={}, clients=1, seconds=12.0)
+_REMOVALS: Final = short_machine_run(faults={}, clients=1, seconds=12.0, removals=True)
 
 
 @bug(Property.VERSION_IN_FORCE, seeds=5, upgrades=True)
@@ -105,7 +106,7 @@ def used_default_is_replaced(patch: pytest.MonkeyPatch) -> None:
     edits(RowsCode.amended, "marks_in(self._runner.rows)", "frozenset()").plant(patch)
 
 
-@bug(Property.VERSION_IN_FORCE, seeds=20, machine=True, scenario=_ROLLOUTS)
+@bug(Property.VERSION_IN_FORCE, seeds=20, machine=True, scenario=_REMOVALS)
 def narrowing_ignores_the_rows(patch: pytest.MonkeyPatch) -> None:
     """The leader records the removal of an enum member that a row holds."""
     skips(Transition._require_fit).plant(patch)

@@ -71,7 +71,7 @@ class Rollout:
         if scenario.upgrades:
             self._target = Release(self._rng.choice((1, 1, 1, 1, 2)))
         if scenario.machine:
-            additions = self._draw_additions(_FIRST_ADDITION_RATE)
+            additions = self._draw_additions(1.0 if scenario.removals else _FIRST_ADDITION_RATE)
             self._target = self._target._replace(additions=additions)
         return self._target
 
@@ -112,7 +112,8 @@ class Rollout:
         if target.fits(in_force) and not is_done and rng.random() >= rate:
             return
         version = min(in_force.version + (rng.random() < _CHANGE_RATE), NEWEST_VERSION)
-        kept = in_force.without(self._draw_additions(_CHANGE_RATE) & REMOVABLE)
+        removed = self._draw_additions(_CHANGE_RATE) & REMOVABLE
+        kept = in_force.without(Addition.MEMBER if self._world.scenario.removals else removed)
         added = self._draw_additions(_CHANGE_RATE) & ~in_force.additions
         default = rng.choice(DEFAULTS) if rng.random() < _CHANGE_RATE else target.default
         self._target = Release(version, kept.additions | added, default)
