@@ -27,6 +27,29 @@ COSTS: Final = Path(__file__).with_name("costs.txt")
 #: The limit of each test whose id starts with this text. The longest match counts.
 LIMITS: Final = {
     "tests/": 1.0,
+    # Every rule of consensus.
+    "tests/consensus/test_rules.py": inf,
+    "tests/consensus/test_steady.py": inf,
+    # The conformance kit and the kills, on every backend.
+    "tests/processes/test_kills.py": inf,
+    "tests/storage/backends/sql/test_server.py": inf,
+    "tests/storage/durability/test_crash.py": inf,
+    "tests/testing/storage/test_conformance.py": inf,
+    # Upgrades of mosaik, and of an application.
+    "tests/admin/convert/": inf,
+    "tests/golden/": inf,
+    "tests/storage/test_golden.py": inf,
+    "tests/groups/upgrades/": inf,
+    # Some seeds of each simulator.
+    "tests/simulation/core/test_simulation.py::test_correct_core_passes_random_scenarios[0]": inf,
+    "tests/simulation/selftest/test_coordination.py::test_correct_code_passes": inf,
+    "tests/simulation/selftest/test_machine.py::test_correct_code_passes": inf,
+    "tests/simulation/selftest/test_seeds.py::test_correct_code_passes_seeds_with_upgrades": inf,
+    # Planted bugs. One in the simulator also runs the correct code through its faults.
+    "tests/consensus/test_mutants.py": 2.0,
+    "tests/simulation/selftest/test_bugs.py": 2.0,
+    "tests/testing/storage/test_mutants.py": 2.0,
+    "tests/testing/storage/test_planted.py": 2.0,
 }
 
 
