@@ -9,7 +9,9 @@ from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.collections.replica.machine import CollectionMachine, Contents, Write
 from mosaik.errors import ClusterLost, ConfigError, QueryOffline
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPolicy
+from mosaik.groups.results import Watch
 from mosaik.groups.runtime.state import FENCED
+from mosaik.groups.when import When
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
 from mosaik.storage.protocol import AsyncStorage, Storage
@@ -46,15 +48,34 @@ class OpenOptions(TypedDict, total=False):
     timeout: Seconds
 
 
+class _Replica(Generic[S]):
+    """This node's contents of a collection. Unlike a handle, it does not keep the group running."""
+
+    def __init__(self, name: str, machine: CollectionMachine[S], fenced: Watch[int]) -> None:
+        self.name, self.machine, self.fenced = name, machine, fenced
+
+    @property
+    def contents(self) -> S:
+        if self.fenced.value:
+            raise QueryOffline(f"{self.name!r} cannot be read: {FENCED}")
+        return self.machine.visible
+
+    async def until(self, when: When, predicate: Callable[[S], bool]) -> S:
+        """Return the contents once they satisfy a predicate."""
+        while not predicate(self.contents):
+            await when.committed().changed()
+        return self.contents
+
+
 class CollectionWhen:
     """The conditions of a collection that can be awaited. `Collection.when` returns it.
 
-    If the group ends first, awaiting a condition raises `GroupTerminated`.
+    If the group ends first, awaiting a condition raises `GroupTerminated`. A wait does not keep the
+    group of a dropped handle running.
     """
 
-    def __init__(self, collection: Collection[Any], machine: CollectionMachine[Any]) -> None:
-        self._collection, self._machine = collection, machine
-        self._when = collection.group.when()
+    def __init__(self, replica: _Replica[Any], when: When) -> None:
+        self._replica, self._when = replica, when
 
     def online(self) -> Awaitable[bool]:
         """Wait until a leader is known and this replica has caught up with it."""
@@ -66,7 +87,7 @@ class CollectionWhen:
 
     def updated(self) -> Awaitable[int]:
         """Wait until the version differs from that at the time of the call, and return it."""
-        before = self._collection.version
+        before = self._replica.contents.version
         return self._until(lambda version: version != before)
 
     def reaches(self, version: int) -> Awaitable[int]:
@@ -77,9 +98,9 @@ class CollectionWhen:
         """
 
         def is_reached(current: int) -> bool:
-            if 0 < version < self._machine.visible.origin:
+            if 0 < version < self._replica.contents.origin:
                 raise ClusterLost(
-                    f"version {version} of {self._collection.name!r} is from an earlier cluster, so "
+                    f"version {version} of {self._replica.name!r} is from an earlier cluster, so "
                     "its writes may be lost. Call sync(), and read the collection again"
                 )
             return current >= version
@@ -87,9 +108,8 @@ class CollectionWhen:
         return self._until(is_reached)
 
     async def _until(self, predicate: Callable[[int], bool]) -> int:
-        while not predicate(self._collection.version):
-            await self._when.committed().changed()
-        return self._collection.version
+        contents: Contents = await self._replica.until(self._when, lambda it: predicate(it.version))
+        return contents.version
 
 
 class Collection(Generic[S]):
@@ -148,14 +168,12 @@ class Collection(Generic[S]):
         self.group: Final = _join(network, name, options, machine, self._is_writer)
         # If the collection was already open on this node, the group runs the earlier machine.
         running = self.group._running  # pyright: ignore[reportPrivateUsage]
-        self._machine = cast("CollectionMachine[S]", running.machine)
-        self._fenced = running.state.fenced
+        machine = cast("CollectionMachine[S]", running.machine)
+        self._replica = _Replica(name, machine, running.state.fenced)
 
     @property
     def _contents(self) -> S:
-        if self._fenced.value:
-            raise QueryOffline(f"{self.name!r} cannot be read: {FENCED}")
-        return self._machine.visible
+        return self._replica.contents
 
     @property
     def version(self) -> int:
@@ -168,7 +186,7 @@ class Collection(Generic[S]):
 
     def when(self) -> CollectionWhen:
         """Return the conditions that can be awaited, as in ``await users.when().online()``."""
-        return CollectionWhen(self, self._machine)
+        return CollectionWhen(self._replica, self.group.when())
 
     async def sync(self) -> int:
         """Wait until this replica has every write that was acknowledged on any node before the call.
@@ -204,7 +222,7 @@ class Collection(Generic[S]):
         return len(self._contents)
 
     def __repr__(self) -> str:
-        if self._fenced.value:
+        if self._replica.fenced.value:
             return f"<{type(self).__name__} {self.name!r} fenced>"
         return f"<{type(self).__name__} {self.name!r} len={len(self)} version={self.version}>"
 

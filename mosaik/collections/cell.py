@@ -16,6 +16,10 @@ U = TypeVar("U")
 _KEY: Final = b""
 
 
+def _has_value(table: Table) -> bool:
+    return _KEY in table.items
+
+
 class CellReader(Collection[Table], Generic[T]):
     """A read-only handle of a `Cell`. It is true if the cell has a value."""
 
@@ -37,9 +41,9 @@ class CellReader(Collection[Table], Generic[T]):
         Raises:
             GroupTerminated: The group ended on this node first.
         """
-        while not self:
-            await self.when().updated()
-        return self._values.decode(self._contents.items[_KEY])
+        values, waiting = self._values, self._replica.until(self.group.when(), _has_value)
+        del self  # A wait without a deadline must not keep the group of a dropped handle running.
+        return values.decode((await waiting).items[_KEY])
 
 
 class Cell(CellReader[T]):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -86,6 +86,25 @@ async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
 @pytest.fixture
 async def node(nodes: Nodes) -> Network:
     return await nodes.start()
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("wait", ["offline", "updated", "reaches", "value"])
+async def test_pending_wait_does_not_keep_dropped_collection_running(wait: str) -> None:
+    waits: dict[str, Callable[[Cell[int]], Awaitable[object]]] = {
+        "offline": lambda cell: cell.when().offline(),
+        "updated": lambda cell: cell.when().updated(),
+        "reaches": lambda cell: cell.when().reaches(1 << 62),
+        "value": lambda cell: cell.wait(),
+    }
+    async with Network("test", transport=MemoryHub().bind) as network:
+        cell = Cell.writer(network, "cell", int, **ALONE)
+        await cell.when().online()
+        running, pending = cell.group._running, asyncio.ensure_future(waits[wait](cell))
+        del cell
+        await until(running.task.done)
+        (outcome,) = await asyncio.gather(pending, return_exceptions=True)
+        assert wait == "offline" or "last handle was garbage collected" in str(outcome)
 
 
 async def test_reader_is_an_observer_that_follows_the_writer(nodes: Nodes, node: Network) -> None:
