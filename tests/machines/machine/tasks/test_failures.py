@@ -115,6 +115,15 @@ def task_that_fails_after_its_replacement_cannot_be_revived(log: Log) -> None:
     assert not log.tasks
 
 
+def replaced_task_keeps_a_returned_command_that_fails(log: Log) -> None:
+    log.append(Office.add("later broken", key="k"))
+    outcome = log.success(*log.start())
+    log.append(Office.add("new", key="k"))
+    log.append(outcome)
+    store = TaskStore(log.runner.rows)
+    assert [store.command_of(it) for it in store.all() if it.has_returned] == [outcome.command]
+
+
 def kept_command_outlives_its_key_a_retry_and_a_leader(log: Log) -> None:
     log.append(Office.add("later broken", key="k"))
     outcome = log.success(*log.start())
@@ -184,6 +193,9 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     run_beside_another_function_proves_nothing: skips(lifecycle.note_company),
     key_cancels_and_replaces_failed_tasks: returns(TaskStore.failed_with_key, []),
     task_that_fails_after_its_replacement_cannot_be_revived: skips(lifecycle._mark_replaced),
+    replaced_task_keeps_a_returned_command_that_fails: edits(
+        lifecycle._give_up, "task.is_replaced and not task.has_returned", "task.is_replaced"
+    ),
     kept_command_outlives_its_key_a_retry_and_a_leader: edits(
         lifecycle._cancel_all, "task.has_returned", "False"
     ),
