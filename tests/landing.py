@@ -28,18 +28,22 @@ COSTS: Final = Path(__file__).with_name("costs.txt")
 LIMITS: Final = {
     "tests/": 1.0,
     # Every rule of consensus.
-    "tests/consensus/test_rules.py": inf,
-    "tests/consensus/test_steady.py": inf,
+    "tests/consensus/": inf,
     # The conformance kit and the kills, on every backend.
+    "tests/groups/runtime/snapshots/test_kills.py": inf,
     "tests/processes/test_kills.py": inf,
+    "tests/storage/adapter/test_adapter.py::test_documented_store_passes_rule": inf,
+    "tests/storage/backends/rocksdb/test_wal_records.py::test_saved_copy_survives_a_kill": inf,
+    "tests/storage/backends/sql/test_server_settings.py::test_killed_server": inf,
     "tests/storage/backends/sql/test_server.py": inf,
     "tests/storage/durability/test_crash.py": inf,
     "tests/testing/storage/test_conformance.py": inf,
     # Upgrades of mosaik, and of an application.
     "tests/admin/convert/": inf,
     "tests/golden/": inf,
-    "tests/storage/test_golden.py": inf,
     "tests/groups/upgrades/": inf,
+    "tests/storage/test_golden.py": inf,
+    "tests/testing/processes/test_versions.py": inf,
     # Some seeds of each simulator.
     "tests/simulation/core/test_simulation.py::test_correct_core_passes_random_scenarios[0]": inf,
     "tests/simulation/selftest/test_coordination.py::test_correct_code_passes": inf,

@@ -139,10 +139,16 @@ async def main(how: str, url: str, root: Path) -> None:
 
 async def require_wakeups() -> None:
     """Assert that threads still wake the loop. Otherwise each call would wait for the next timer."""
-    began = time.monotonic()
+    with_timers = with_threads = 0.0
     for _ in range(200):
+        began = time.monotonic()
+        await asyncio.sleep(0.001)
+        between = time.monotonic()
         await asyncio.to_thread(time.sleep, 0.001)
-        assert time.monotonic() - began < 10, "threads no longer wake the parent's loop"
+        with_timers += between - began
+        with_threads += time.monotonic() - between
+        # A slow computer delays both.
+        assert with_threads < 5 + 20 * with_timers, "threads no longer wake the parent's loop"
 
 
 if __name__ == "__main__":
