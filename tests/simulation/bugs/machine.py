@@ -16,6 +16,7 @@ from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.indexes.tracker import Tracker
+from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
 from mosaik.machines.machine.replication.leader.tip import Tip
@@ -203,6 +204,7 @@ def index_misses_a_change_in_place(patch: pytest.MonkeyPatch) -> None:
 def failure_uses_up_its_key(patch: pytest.MonkeyPatch) -> None:
     """A repeat gets the first failure, although every member could apply a new run."""
     edits(Tip._apply_commands, 'self._key = b""', "pass").plant(patch)
+    edits(EffectsExecutor._apply_commands, 'self._key = b""', "pass").plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)
