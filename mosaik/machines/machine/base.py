@@ -11,7 +11,7 @@ from blake3 import blake3
 
 from mosaik._util.validation import check_key
 from mosaik.encoding.annotations import bare_type
-from mosaik.errors import CodecError, ConfigError
+from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.machines.machine.context import MachineContext
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
@@ -21,6 +21,7 @@ from mosaik.machines.machine.declarations.immutable import (
     require_immutable,
     require_immutable_member,
 )
+from mosaik.machines.machine.declarations.listed import Listed, read_listed
 from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.running import track
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
@@ -84,12 +85,14 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     Any other attribute of the instance or the class is a setting, unless it is marked as `Local`. A
     setting must be immutable. It cannot be assigned in a command, or on an instance that has joined.
 
-    The class statement takes three keywords, which a subclass inherits:
+    The class statement takes five keywords, which a subclass inherits:
 
     * `name` identifies the machine and is part of the group id. Only a base class may omit it.
     * `version` is the newest version that the class implements. It starts at 1. Raise it to convert or
       remove state; additions need none.
     * `tasks` lists the functions that commands may enqueue, and the periodic ones; see `task`.
+    * `events` lists the classes of the values that commands `emit`. Standard types need no listing.
+    * `rejections` lists the subclasses of `Rejected` that carry more than a message.
 
     A generic machine gets its types from a subscript, as in `Cache[str, int]()`, or from a subclass.
 
@@ -101,6 +104,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     __name: ClassVar[str] = ""
     __version: ClassVar[int] = 1
     __tasks: ClassVar[dict[str, TaskMethod]] = {}
+    __listed: ClassVar[Listed] = Listed()
     __definition: Definition
     _mosaik_runner: Runner
 
@@ -110,6 +114,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         name: str | None = None,
         version: int | None = None,
         tasks: Iterable[Task[..., Any]] = (),
+        events: Iterable[object] = (),
+        rejections: Iterable[type[Rejected]] = (),
         **options: Any,
     ) -> None:
         super().__init_subclass__(**options)
@@ -124,6 +130,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
                 )
             cls.__version = version
         cls.__tasks = methods_of(tasks, cls.__name__)
+        cls.__listed = read_listed(cls.__name__, events, rejections)
         remember_scope(cls)
         declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
         for member in _FINAL:
@@ -154,7 +161,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     def __define(cls, types: tuple[Any, ...]) -> Definition:
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
         tasks = inherited_tasks({it: it.__tasks for it in bases if issubclass(it, Machine)})
-        return Definition(cls, bases, cls.__version, tasks, types)
+        listed = {it: it.__listed for it in reversed(bases) if issubclass(it, Machine)}
+        return Definition(cls, bases, cls.__version, tasks, listed, types)
 
     if not TYPE_CHECKING:
 

@@ -26,7 +26,7 @@ from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of, s
 from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.encoding.stored_names import require_distinct
 from mosaik.encoding.wire_type import without_tags
-from mosaik.errors import CodecError, ConfigError
+from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.machines.machine.declarations.annotations import (
     bind_variables,
     evaluate,
@@ -34,6 +34,7 @@ from mosaik.machines.machine.declarations.annotations import (
 )
 from mosaik.machines.machine.declarations.backfills import Backfill, BackfillMethod
 from mosaik.machines.machine.declarations.describe import describe
+from mosaik.machines.machine.declarations.listed import Listed
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.row_schema import RowSchema, bind
@@ -52,6 +53,7 @@ from mosaik.schema.model import StateSchema
 from mosaik.schema.recorded import read_record
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.state_machine.values.classes import (
+    require_storable,
     require_storable_state,
 )
 from mosaik.state_machine.values.sets import stable_set_type
@@ -129,6 +131,7 @@ class Definition:
         bases: list[type],
         version: int,
         tasks: Mapping[str, TaskMethod],
+        listed: Mapping[type, Listed],
         arguments: tuple[Any, ...] = (),
     ) -> None:
         #: From these, another process gets the same definition; see `definition_of`.
@@ -156,6 +159,16 @@ class Definition:
                 )
             table = self.queries if method.base is Query else self.commands
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
+        #: The types of events that the class and its bases list, with type arguments filled in.
+        self.events: Final[tuple[Any, ...]] = tuple(
+            substituted(of, self._bindings[base]) for base in listed for of in listed[base].events
+        )
+        for of in self.events:
+            require_supported(of, f"an event of {self._name}", require_storable)
+        #: The classes of rejections that the class and its bases list.
+        self.rejections: Final[tuple[type[Rejected], ...]] = tuple(
+            dict.fromkeys(each for own in listed.values() for each in own.rejections)
+        )
         self.tasks: Final = tasks
         self.task_handlers: Final[dict[type, Handler]] = {}
         #: By a task's name, what passes an error and a call to its `on_failure`.

@@ -1,0 +1,34 @@
+"""The `events=` and `rejections=` of a machine's class statement."""
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple, TypeVar, cast, get_origin
+
+from mosaik.encoding.annotations import unaliased
+from mosaik.errors import ConfigError, Rejected
+
+
+class Listed(NamedTuple):
+    """The types of events and the classes of rejections that one class statement lists."""
+
+    events: tuple[Any, ...] = ()
+    rejections: tuple[type[Rejected], ...] = ()
+
+
+def read_listed(owner: str, events: object, rejections: object) -> Listed:
+    """Check the two keywords of the class named `owner`. Raise `ConfigError` if one is invalid."""
+    listed = Listed(_items(owner, "events", events), _items(owner, "rejections", rejections))
+    for each in listed.events:
+        is_type = isinstance(each, type | TypeVar) or get_origin(each) is not None
+        if not is_type and unaliased(each) is each:
+            raise ConfigError(f"{owner}: events= takes classes, not {each!r}")
+    for each in cast("tuple[object, ...]", listed.rejections):
+        if not (isinstance(each, type) and issubclass(each, Rejected)):
+            raise ConfigError(f"{owner}: rejections= takes subclasses of Rejected, not {each!r}")
+    return listed
+
+
+def _items(owner: str, keyword: str, given: Any) -> tuple[Any, ...]:
+    is_single = isinstance(given, str | type) or get_origin(given) is not None
+    if is_single or not isinstance(given, Iterable):
+        raise ConfigError(f"{owner}: {keyword}= takes a list of classes, not {given!r}")
+    return tuple(cast("Iterable[Any]", given))
