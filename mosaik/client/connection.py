@@ -47,6 +47,7 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.old_release import IF_OLD
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
@@ -117,15 +118,25 @@ class MemberStarting(DialError):
 
 
 class Connection:
-    """The link to an authenticated member. ``status`` is the latest that the member has sent."""
+    """The link to an authenticated member. ``status`` and ``record`` are the latest that it has sent.
+
+    ``differences`` is how ``machine`` differs from the member's. The constructor raises `GroupMismatch` if
+    they cannot work together.
+    """
 
     def __init__(
-        self, link: Link, address: str, welcome: Welcome, expires: float, differences: Differences
+        self,
+        link: Link,
+        address: str,
+        welcome: Welcome,
+        expires: float,
+        machine: StateMachine[Any, Any, Any] | None,
     ) -> None:
         self.link: Final = link
         self.address: Final = address
         self.welcome: Final = welcome
-        self.differences: Final = differences
+        self._machine: Final = machine
+        self._adopt(welcome.record)
         self.status = welcome.status
         self._expires = expires
         self._loop = asyncio.get_running_loop()
@@ -136,6 +147,12 @@ class Connection:
         self._progress = (0.0, 0)
         self.lanes: Lanes  # Set by `start`.
         self._pinged_at = self._loop.time()
+
+    def _adopt(self, record: MachineRecord | None) -> None:
+        self.record = record
+        self.differences = Differences()
+        if self._machine is not None:
+            self.differences = compare_with_member(self.address, self.welcome, self._machine)
 
     @property
     def is_leader(self) -> bool:
@@ -156,6 +173,8 @@ class Connection:
         def on_frame(frame: bytes | memoryview) -> None:
             replies = replies_codec.decode(frame)
             self.status = replies.status or self.status
+            if replies.record is not None:
+                self._adopt(replies.record)
             on_replies(replies)
 
         def on_link_close(code: int, reason: str, died: bool) -> None:
@@ -259,14 +278,11 @@ async def connect(
             link, welcome, expires = await authenticate(
                 transport, address, credentials, PROTOCOL, answer_codec, met
             )
-    differences = Differences()
     try:
-        if credentials.machine is not None:
-            differences = compare_with_member(address, welcome, credentials.machine)
+        return Connection(link, address, welcome, expires, credentials.machine)
     except BaseException:  # The machine's own code may raise anything.
         link.close(CloseReason.CANCELLED, "the client ended the handshake")
         raise
-    return Connection(link, address, welcome, expires, differences)
 
 
 async def authenticate(

@@ -33,6 +33,14 @@ def with_defaults(record: MachineRecord, defaults: EncodedDefaults) -> MachineRe
     return with_contents(record, replace(contents, defaults=defaults))
 
 
+@lru_cache(maxsize=16)
+def for_clients(record: MachineRecord) -> MachineRecord | None:
+    """Return a `Machine`'s record without the defaults of attributes, which a client may not read."""
+    if not record.is_of_machine:
+        return None
+    return with_defaults(record, replace(read_record(record).defaults, attributes={}))
+
+
 def call_defaults_of(record: MachineRecord) -> dict[str, bytes]:
     """Return what a command gets for a part that it lacks, by that part's path in the schema."""
     return read_record(record).defaults.arguments
