@@ -5,7 +5,8 @@ Theory of operation
 On the way out, a class that has a stand-in (see `mosaik.encoding.wire_type`) becomes a struct,
 and a field with `Since` that has its default becomes ``UNSET``, which msgspec leaves out. On the way in,
 each stand-in becomes its class again. A missing field needs no conversion: it gets its default.
-Likewise, a scalar with a `TextForm` travels as its text, and a tuple in a `Sequence` in its box.
+Likewise, a scalar with a `TextForm` travels as its text, a tuple in a `Sequence` in its box, and a `deque`,
+`Counter` or `OrderedDict` as a list or a dict.
 
 A converter is a tree of closures that is built once per type. It visits only the parts that lead to
 something to convert, never changes its input, and shares all other parts with it.
@@ -14,6 +15,7 @@ something to convert, never changes its input, and shares all other parts with i
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from datetime import datetime
 from enum import Enum
@@ -44,6 +46,7 @@ from mosaik.encoding.type_info import (
     added_fields,
     children_of,
     class_of,
+    collection_classes_of,
     has_stand_in,
     is_json_value,
     is_positional,
@@ -56,6 +59,7 @@ from mosaik.encoding.wire_type import (
     EXTRA_FIELDS,
     EXTRA_KEY,
     UNSET_FIELDS,
+    DequeBox,
     TupleBox,
     allows_extra,
     has_enum_values,
@@ -63,6 +67,7 @@ from mosaik.encoding.wire_type import (
 
 Convert = Callable[[Any], Any]
 _ARRAYS: Final = (list, tuple, set, frozenset)
+_MAPS: Final[tuple[Any, ...]] = (*DICTS, Counter, OrderedDict)
 _JSON_SCALARS: Final = frozenset((type(None), bool, int, float, str))
 
 
@@ -95,11 +100,12 @@ def from_wire(
 
 
 def _is_replaced(part: inspect.Type) -> bool:
-    return has_stand_in(part) or _is_box(part) or text_form_of(part) is not None
+    is_marked = text_form_of(part) is not None or bool(collection_classes_of(part))
+    return is_marked or has_stand_in(part) or _is_box(part)
 
 
 def _is_box(part: inspect.Type) -> bool:
-    return isinstance(part, inspect.StructType) and class_of(part) is TupleBox
+    return isinstance(part, inspect.StructType) and class_of(part) in (TupleBox, DequeBox)
 
 
 def _same(value: Any) -> Any:
@@ -122,10 +128,12 @@ def _require_json(value: Any) -> Any:
 def enum_values(value: Any) -> Any:
     """Replace the members of enums with their values, as ``use_enum_values`` does."""
     cls: Any = value.__class__
-    if cls in DICTS:
+    if cls in _MAPS:
         return cls({enum_values(key): enum_values(each) for key, each in value.items()})
     if value.__class__ in _ARRAYS:
         return cls(map(enum_values, value))
+    if cls is deque:
+        return deque(map(enum_values, value), value.maxlen)
     if tuple in cls.__mro__ and is_record(cls):
         return cls(*map(enum_values, value))
     return value.value if isinstance(value, Enum) else value
@@ -151,8 +159,14 @@ class _Converter(ABC):
         """Return the converters for a text form, by the class of their input."""
 
     @abstractmethod
-    def _box(self, items: Convert) -> dict[Any, Convert]:
-        """Return the converter for a `TupleBox`, by the class of its input."""
+    def _box(self, box: Any, items: Convert) -> dict[Any, Convert]:
+        """Return the converter for a `TupleBox` or a `DequeBox`, by the class of its input."""
+
+    @abstractmethod
+    def _collections(
+        self, classes: dict[Any, Any], plain: dict[Any, Convert]
+    ) -> dict[Any, Convert]:
+        """Return the converters for `collection_classes_of`, given those for a list and a dict."""
 
     def of(self, part: inspect.Type) -> Convert:
         if id(part) not in self._relevant:
@@ -162,12 +176,13 @@ class _Converter(ABC):
         form = text_form_of(part)
         by_class = self._texts(form) if form else {}
         for member in sorted(members_of(part), key=_is_box):  # A box takes tuples from the list.
-            if _is_box(member):
-                by_class.update(self._box(self.of(children_of(member)[0])))
+            if isinstance(member, Record) and _is_box(member):
+                by_class.update(self._box(class_of(member), self.of(children_of(member)[0])))
             elif isinstance(member, Record):
                 by_class[self._input_class(member)] = self._once(member)
             elif inner := [self.of(child) for child in children_of(member)]:
                 by_class.update(_containers(member, inner))
+        by_class.update(self._collections(collection_classes_of(part), by_class))
 
         def convert(value: Any) -> Any:
             return (by_class.get(value.__class__) or _fallback(value.__class__, by_class))(value)
@@ -243,8 +258,23 @@ class _ToWire(_Converter):
     def _texts(self, form: TextForm) -> dict[Any, Convert]:
         return dict.fromkeys((str, *form.classes), partial(form.write, clock=self._clock))
 
-    def _box(self, items: Convert) -> dict[Any, Convert]:
-        return {tuple: lambda it: TupleBox(items(it))}
+    def _box(self, box: Any, items: Convert) -> dict[Any, Convert]:
+        if box is TupleBox:
+            return {tuple: lambda it: TupleBox(items(it))}
+
+        def convert(value: Any) -> Any:
+            listed = items(list(value))
+            return listed if value.maxlen is None else DequeBox(listed, value.maxlen)
+
+        return {deque: convert}
+
+    def _collections(
+        self, classes: dict[Any, Any], plain: dict[Any, Convert]
+    ) -> dict[Any, Convert]:
+        if classes.get(list) is not OrderedDict:
+            return {}  # A `Counter` is a dict, and `_box` takes every deque.
+        pairs = plain[list]
+        return {dict: lambda it: pairs(list(it.items()))}
 
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         if self._input_class(part) is dict:
@@ -339,8 +369,15 @@ class _FromWire(_Converter):
         read = partial(form.read, is_input=self._is_input)
         return {str: read} | ({Ext: form.read_timestamp} if datetime in form.classes else {})
 
-    def _box(self, items: Convert) -> dict[Any, Convert]:
-        return {TupleBox: lambda box: items(box.items)}
+    def _box(self, box: Any, items: Convert) -> dict[Any, Convert]:
+        if box is TupleBox:
+            return {box: lambda it: items(it.items)}
+        return {box: lambda it: deque(items(it.items), it.maxlen)}
+
+    def _collections(
+        self, classes: dict[Any, Any], plain: dict[Any, Convert]
+    ) -> dict[Any, Convert]:
+        return {each: partial(_rebuilt, cls, plain[each]) for each, cls in classes.items()}
 
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         cls = class_of(part)

@@ -11,6 +11,7 @@ import copy
 import dataclasses
 import sys
 import typing
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import date, time
@@ -163,6 +164,8 @@ def is_default(value: Any, default: Any) -> bool:
         return True
     # False equals 0, but is another value. An int that is passed for a float arrives as a float.
     is_alike = type(value) is type(default) or {type(value), type(default)} == {int, float}
+    if is_alike and type(value) is deque and value.maxlen != default.maxlen:
+        return False
     return is_alike and bool(value == default)
 
 

@@ -10,6 +10,7 @@ Equality is no proof if it ignores a field that `__post_init__` may set; see `hi
 """
 
 import reprlib
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -26,7 +27,7 @@ from mosaik.encoding.type_info import class_of, is_any, members_of
 from mosaik.encoding.wire_type import has_enum_values
 
 _ANY: Final = inspect.AnyType()
-_ARRAYS: Final = (list, tuple, set, frozenset)
+_ARRAYS: Final = (list, tuple, set, frozenset, deque)
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
 #: A child of a value: its path step, its value as sent and as received, and its declared type.
 _Part = tuple[str, Any, Any, inspect.Type]
@@ -169,8 +170,9 @@ def _parts(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
 
 def _entries(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     keys, values = getattr(declared, "key_type", _ANY), getattr(declared, "value_type", _ANY)
-    # The order of `dict.items` is the one that was encoded, also for an OrderedDict.
-    given = (dict[Any, Any] if issubclass(_class(sent), dict) else sent.__class__).items(sent)
+    # An OrderedDict that is passed for a dict is encoded in the order of `dict.items`.
+    is_plain = issubclass(_class(sent), dict) and _class(received) is not OrderedDict
+    given = (dict[Any, Any] if is_plain else sent.__class__).items(sent)
     pairs: Iterable[Any] = zip(given, received.items(), strict=False)
     for (key, before), (new_key, after) in pairs:
         yield "[key]", key, new_key, keys

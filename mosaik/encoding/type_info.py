@@ -14,7 +14,14 @@ from msgspec import inspect
 from mosaik.encoding.digest import Digest
 from mosaik.encoding.records import fields_of, is_frozen
 from mosaik.encoding.text_form import TextForm
-from mosaik.encoding.wire_type import JSON_VALUE, TEXT_FORM, original_of, wire_type
+from mosaik.encoding.wire_type import (
+    DICT_CLASS,
+    JSON_VALUE,
+    LIST_CLASS,
+    TEXT_FORM,
+    original_of,
+    wire_type,
+)
 
 T = TypeVar("T")
 
@@ -100,6 +107,15 @@ def text_form_of(part: inspect.Type) -> TextForm | None:
     """Return the `TextForm` of a part, or of a member of it."""
     form: TextForm | None = _mark_of(part, TEXT_FORM)
     return form
+
+
+def collection_classes_of(part: inspect.Type) -> dict[type[Any], Any]:
+    """Return the classes, such as `deque`, that a `list` and a `dict` become in a part."""
+    found: dict[type[Any], Any] = {
+        list: _mark_of(part, LIST_CLASS),
+        dict: _mark_of(part, DICT_CLASS),
+    }
+    return {plain: cls for plain, cls in found.items() if cls is not None}
 
 
 def is_json_value(part: inspect.Type) -> bool:

@@ -21,6 +21,8 @@ that every replica must read alike. They are marked by `extended`. In such a typ
 * Scalars that msgspec lacks, or cannot tell apart, become a `str` with a `TextForm`.
 * A `Sequence` becomes a list or a `TupleBox`, and Pydantic's `JsonValue` becomes `Any`, which is then
   checked.
+* A `deque` becomes a list, or a `DequeBox` if it has a ``maxlen``. A `Counter` becomes a dict. An
+  `OrderedDict` becomes a list of pairs, whose order counts in a fingerprint, or in JSON a dict.
 * The stand-in of a model with ``extra="allow"`` has one more field for the extra ones.
 
 With ``zones``, a `datetime` or a `time` gets a `TextForm` too. That wire type also accepts a time with a
@@ -31,7 +33,7 @@ the schema.
 import inspect
 import sys
 import typing
-from collections import abc
+from collections import Counter, OrderedDict, abc, deque
 from datetime import date, datetime, time
 from enum import Enum
 from types import GenericAlias, NoneType, SimpleNamespace
@@ -81,6 +83,10 @@ EXTRA_KEY: Final = "_extra"
 #: The keys in `msgspec.Meta.extra` that mark a `str` with its `TextForm`, and an `Any` as a JSON value.
 TEXT_FORM: Final = "mosaik.text_form"
 JSON_VALUE: Final = "mosaik.json_value"
+#: The keys that mark a list or a dict with the class that it becomes.
+LIST_CLASS: Final = "mosaik.list_class"
+DICT_CLASS: Final = "mosaik.dict_class"
+_COLLECTIONS: Final = (abc.Sequence, deque, Counter, OrderedDict)
 _EXTENDED: Final = "mosaik.extended"
 #: Pydantic's classes that only select a validator, and the classes of their values.
 _VALIDATED: Final[dict[str, Any]] = {
@@ -94,6 +100,13 @@ class TupleBox(msgspec.Struct, Generic[T], tag="tuple", tag_field=TAG_FIELD):
     """A tuple in a `Sequence`, which would otherwise arrive as a list."""
 
     items: T
+
+
+class DequeBox(msgspec.Struct, Generic[T], tag="deque", tag_field=TAG_FIELD):
+    """A deque that has a ``maxlen``."""
+
+    items: T
+    maxlen: Annotated[int, msgspec.Meta(ge=0)]
 
 
 def extended(of: Any) -> Any:
@@ -194,7 +207,7 @@ def _textual_members(part: Any, *, zones: bool) -> list[Any]:
     if textual and len(members) > 1:
         numbers = [it for it in members if class_in(it) in (int, Literal) and it not in textual]
         try:
-            msgspec.msgpack.Decoder(_union([*textual, *numbers]))
+            msgspec.msgpack.Decoder(any_of([*textual, *numbers]))
         except TypeError:
             return textual
     return [it for it in textual if class_in(it) in (datetime, time)] if zones else []
@@ -205,10 +218,11 @@ def _is_extension(part: Any, *, zones: bool) -> bool:
     cls = class_in(part)
     if is_model(cls):
         return cls.model_config.get("extra") == "allow" or "use_enum_values" in cls.model_config
-    return cls is abc.Sequence or is_json_alias(part) or bool(_textual_members(part, zones=zones))
+    return cls in _COLLECTIONS or is_json_alias(part) or bool(_textual_members(part, zones=zones))
 
 
-def _union(members: abc.Iterable[Any]) -> Any:
+def any_of(members: abc.Iterable[Any]) -> Any:
+    """Return the union of some annotations."""
     return typing.Union[tuple(members)]  # noqa: UP007 - the members are known only at run time
 
 
@@ -217,11 +231,11 @@ def _with_text_form(textual: list[Any], others: list[Any]) -> Any:
     form = TextForm(textual)
     mark = msgspec.Meta(extra={TEXT_FORM: form})
     if datetime not in form.classes:
-        return _union([Annotated[str, mark], *others])
+        return any_of([Annotated[str, mark], *others])
     # A timestamp is an `Ext` beside a `str`, and that cannot be a key.
     if not form.is_union and all(each in (NoneType, int) for each in others):
         return Annotated[Any, msgspec.Meta(extra={TEXT_FORM: DatetimeForm(textual, others)})]
-    return _union([Annotated[str, mark], Ext, *others])
+    return any_of([Annotated[str, mark], Ext, *others])
 
 
 class _Translator:
@@ -249,20 +263,34 @@ class _Translator:
             if all(is_json_alias(it) or it is NoneType for it in get_args(part) if is_union(part)):
                 return Annotated[Any, msgspec.Meta(extra={JSON_VALUE: True})]
             raise TypeError("JsonValue can share a union only with None; use a field of its own")
-        if class_in(part) is abc.Sequence:
-            item = self.translate((*get_args(bare_type(part)), Any)[0])
-            marks = get_args(part)[1:] if get_origin(part) is Annotated else ()
-            box: Any = TupleBox
-            annotated: Any = Annotated
-            as_list = annotated[GenericAlias(list, item), None, *marks]
-            as_tuple = annotated[GenericAlias(tuple, (item, ...)), None, *marks]
-            return _union([as_list, box[as_tuple]])
+        if class_in(part) in _COLLECTIONS:
+            return self._collection(part)
         if get_origin(part) is Annotated and is_union(bare_type(part)):
             return None
         if not (textual := _textual_members(part, zones=self._zones)):
             return None
         others = [it for it in union_members(part) if _validated(it) not in textual]
-        return _with_text_form(textual, [self.translate(_union(others))] if others else [])
+        return _with_text_form(textual, [self.translate(any_of(others))] if others else [])
+
+    def _collection(self, part: Any) -> Any:
+        cls = class_in(part)
+        first, second = map(self.translate, (*get_args(bare_type(part)), Any, Any)[:2])
+        marks = get_args(part)[1:] if get_origin(part) is Annotated else ()
+        annotated: Any = Annotated
+
+        def plain(container: type, *arguments: Any, key: str = "") -> Any:
+            becomes = msgspec.Meta(extra={key: cls}) if key else None
+            return annotated[GenericAlias(container, arguments), becomes, *marks]
+
+        if cls is Counter:
+            return plain(dict, first, int, key=DICT_CLASS)
+        if cls is OrderedDict:
+            pairs = plain(list, GenericAlias(tuple, (first, second)), key=LIST_CLASS)
+            return any_of([pairs, plain(dict, first, second, key=DICT_CLASS)])
+        box: Any = DequeBox if cls is deque else TupleBox
+        if cls is deque:
+            return any_of([plain(list, first, key=LIST_CLASS), box[plain(list, first)]])
+        return any_of([plain(list, first), box[plain(tuple, first, ...)]])
 
     def translate(self, part: Any, *, tagged: bool = False) -> Any:
         if not tagged and not any(self._is_translated(it) for _, it in annotations_within(part)):
@@ -274,9 +302,10 @@ class _Translator:
         if origin is Annotated:
             return Annotated[self.translate(args[0], tagged=tagged), *args[1:]]
         if is_union(part):
-            has_box = self._is_extended and abc.Sequence in map(class_in, union_members(part))
+            classes = [*map(class_in, union_members(part))]
+            has_box = self._is_extended and (abc.Sequence in classes or deque in classes)
             tags = has_box or _needs_tags(part)
-            return _union(
+            return any_of(
                 self.translate(member, tagged=tags and is_object_class(class_in(member)))
                 for member in union_members(part)
             )

@@ -28,6 +28,10 @@ from mosaik.encoding.records import NEVER, since_of
 from mosaik.encoding.wire_type import extended
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
+from mosaik.machines.machine.declarations.constraints import (
+    require_plain_default,
+    with_enforced_constraints,
+)
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, Query
 from mosaik.state_machine.values.classes import require_storable
@@ -134,7 +138,8 @@ class Method:
             raise ConfigError(f"{where}: *args and **kwargs are unsupported; take a list or a dict")
         if parameter.annotation is _EMPTY:
             raise ConfigError(f"{where}: annotate it with its type")
-        of = evaluate(parameter.annotation, self.owner, where)
+        require_plain_default(parameter.default, where)
+        of = with_enforced_constraints(evaluate(parameter.annotation, self.owner, where), where)
         require_supported(extended(of), where)
         if since_of(of) > self.since and parameter.default is _EMPTY:
             raise ConfigError(
