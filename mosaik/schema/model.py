@@ -93,7 +93,6 @@ class Index(Node, frozen=True):
     is_unique: bool = False
 
     def __str__(self) -> str:
-        # The rows hold this text, to say with which definition the index was built.
         names = ", ".join(map(repr, (self.source, *self.fields)))
         return f"IndexOf({names}, unique=True)" if self.is_unique else f"IndexOf({names})"
 

@@ -9,6 +9,7 @@ has another order. Giving them places would move stored rows, so `place_of` must
 """
 
 import struct
+from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -28,6 +29,20 @@ _NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, _TUPLE, _UUID, _DATE, MEMBER, 
 )
 #: Sorts after every kind, and after every byte of UTF-8.
 AFTER: Final = b"\xfe"
+#: What messages call each kind of key, by its first byte. None is no kind, because it may be among any.
+KINDS: Final = {
+    **dict.fromkeys((_LOWEST, _NUMBER, _HIGHEST), "a number"),
+    _BYTES: "bytes",
+    _TEXT: "text",
+    _TUPLE: "a tuple",
+    _UUID: "a UUID",
+    _DATE: "a date",
+    MEMBER: "a member of an enum",
+    _NAIVE: "a naive datetime",
+    _AWARE: "an aware datetime",
+}
+#: The kinds that Python cannot compare, although they mean the same.
+TIMES: Final = frozenset(KINDS[each] for each in (_DATE, _NAIVE, _AWARE))
 _ESCAPED: Final = b"\x00\xff"
 _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, PeerId)
 _TABLE_ONLY: Final = (datetime, Decimal)
@@ -74,6 +89,19 @@ def table_place_of(key: Any) -> bytes:
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
         return place_of(key)
     return _moment(key) if isinstance(key, datetime) else _decimal(key)
+
+
+def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
+    """Yield the bytes that precede a key and each item within it, and the kind that follows them."""
+    parts: Any = key
+    if isinstance(key, tuple):
+        yield before, KINDS[_TUPLE]
+        before += _TUPLE
+        for each in parts:
+            yield from parts_of(each, before)
+            before += table_place_of(each)
+    elif key is not None:
+        yield before, KINDS[table_place_of(key)[:1]]
 
 
 def stored_key(key: Any, place: bytes) -> Any:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from datetime import date, datetime
 from itertools import islice
 from reprlib import recursive_repr
 from typing import Any, TypeVar
 
 from sortedcontainers import SortedDict
 
-from mosaik.state_machine.values.key_kinds import KeyKinds, kinds_in, require_kinds
+from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import (
     AFTER,
     END,
+    KINDS,
+    MEMBER,
+    TIMES,
+    parts_of,
     require_same_key,
     stored_key,
     table_place_of,
@@ -31,17 +34,20 @@ class Table(MutableMapping[K, V]):
     Keys are text, bytes, numbers, decimals, UUIDs, dates, datetimes, enums, or tuples of them. Any other
     key raises `TypeError`. A loop may add and remove keys: it continues after the last key that it saw.
 
-    Aware datetimes are sorted by their instant, after all naive ones. As keys, they keep their offset from
-    UTC, but not their zone.
+    An attribute converts each key and bound to its declared type, as it does the value of an enum to the
+    member. If that is not possible without loss, the call raises `TypeError`.
+
+    Aware datetimes are sorted by their instant. As keys, they keep their offset from UTC, but not their zone.
 
     Args:
         items: A mapping, or pairs of a key and a value.
     """
 
-    __slots__ = ("_pairs",)
+    __slots__ = ("_key_type", "_pairs")
 
     def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
         self._pairs: SortedDict[bytes, tuple[K, V]] = SortedDict()
+        self._key_type: KeyType | None = None
         self.update(items)
 
     def range(
@@ -59,14 +65,16 @@ class Table(MutableMapping[K, V]):
         Args:
             start: The lowest key. A tuple may be shorter than the keys.
             stop: The key before which the range ends.
-            prefix: The first characters or bytes of the keys, or a tuple of their first items.
+            prefix: The first characters or bytes of the keys, or a tuple of their first items. The last
+                of those may in turn be the first items of a tuple of fixed length.
             after: The last key of the previous page, which need not exist any more. The range continues
                 with the next higher key or, with `reverse`, the next lower one.
             reverse: Whether to begin with the highest key. The range stays the same.
             limit: The most pairs to return.
 
         Raises:
-            TypeError: A bound or one of its items is not of the kind of the keys, such as text for a number.
+            TypeError: A bound cannot be compared with the keys, as text cannot with numbers, nor a naive
+                datetime with an aware one.
             ValueError: The limit is negative.
         """
         if limit is not None and limit < 0:
@@ -74,57 +82,106 @@ class Table(MutableMapping[K, V]):
         cursor: Any = after
         if type(after) is list:  # JSON has no tuples.
             cursor = tuple(cursor)
-        low = b"" if start is None else self._bound("start", start)
-        high = AFTER if stop is None else self._bound("stop", stop)
+        low = b"" if start is None else self._bound("start", start)[1]
+        high = AFTER if stop is None else self._bound("stop", stop)[1]
         if prefix is not None:
-            first, end = _span(prefix, self._bound("prefix", prefix))
+            first, end = self._span(*self._bound("prefix", prefix))
             low, high = max(low, first), min(high, end)
         if after is not None and reverse:
-            high = min(high, self._bound("after", cursor))
+            high = min(high, self._bound("after", cursor)[1])
         elif after is not None:
-            low = max(low, self._bound("after", cursor) + END)
+            low = max(low, self._bound("after", cursor)[1] + END)
         return islice(self._between(low, high, reverse), limit)
 
-    def _bound(self, name: str, key: object) -> bytes:
-        place = table_place_of(key)
-        if (times := _kinds_of_times(key)) and self:
-            self._require_comparable(name, times)
-        require_kinds(name, key, self._key_kinds())
-        return place
-
-    def _require_comparable(self, name: str, times: dict[int, str]) -> None:
-        """Refuse a bound that Python could not compare either. It would select all keys or none."""
-        first, last = (_kinds_of_times(next(keys)) for keys in (iter(self), reversed(self)))
-        for position, kind in times.items():
-            if kind not in (first.get(position, kind), last.get(position, kind)):
+    def _bound(self, name: str, given: object) -> tuple[Any, bytes]:
+        """Return a bound in the declared type, and its bytes."""
+        bound = given if self._key_type is None else self._key_type.bound(given, f"{name}=")
+        for before, kind in parts_of(bound):
+            if others := self._incomparable(before, kind):
+                found, place = others[0]
+                is_lone = found == "a tuple"
                 raise TypeError(
-                    f"{name} has {kind} where the keys have {first[position]}; convert it to that"
+                    f"{name}={given!r:.100} has {kind} where the key {self._key_at(place)!r:.100} has "
+                    f"{found}; {'write a tuple of one item as (item,)' if is_lone else 'convert one of them'}"
                 )
+        return bound, table_place_of(bound)
 
-    def _key_kinds(self) -> Iterable[KeyKinds]:
-        return map(kinds_in, self)
+    def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
+        """Return the other kinds that follow some bytes, if they are there by mistake, each with a row.
+
+        Kinds are sorted apart, so a range would have all or none of those rows, whatever their values are.
+        """
+        found: dict[str, bytes] = {}
+        low = before
+        while (place := self._first_place(low, before + AFTER)) is not None:
+            first = place[len(before)]
+            low = before + bytes([first + 1])
+            if other := KINDS.get(bytes([first])):
+                found[other] = place
+        has_own_kind = found.pop(kind, None) is not None
+        return [
+            (other, place)
+            for other, place in found.items()
+            if {kind, other} <= TIMES or self._is_stray(place, {kind, other}, has_own_kind)
+        ]
+
+    def _is_stray(self, place: bytes, kinds: set[str], has_own_kind: bool) -> bool:
+        """Return True if a row has another kind than a bound, and no declared union explains that."""
+        if self._key_type is None:
+            return not has_own_kind or KINDS[MEMBER] in kinds
+        return not self._key_type.has_place(self._key_at(place), place)
+
+    def _span(self, prefix: object, place: bytes) -> tuple[bytes, bytes]:
+        """Return the bounds of the places whose keys start with a prefix."""
+        if not isinstance(prefix, tuple | str | bytes):
+            raise TypeError(
+                f"prefix must be text, bytes or a tuple, not {prefix!r:.100}; use start="
+            )
+        inner = 0 if self._key_type is None else self._key_type.open_tuples(prefix)
+        first = place[: -1 - inner]  # without each `END` that the keys need not have
+        if not isinstance(prefix, bytes):
+            return first, first + AFTER
+        stem = first.rstrip(b"\xff")
+        return first, stem[:-1] + bytes([stem[-1] + 1])
+
+    def _first_place(self, low: bytes, high: bytes) -> bytes | None:
+        return next(self._pairs.irange(low, high, (True, False)), None)
+
+    def _key_at(self, place: bytes) -> K:
+        return self._pairs[place][0]
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[K, V]]:
         while place := next(self._pairs.irange(low, high, (True, False), reverse), None):
             yield self._pairs[place]
             low, high = (low, place) if reverse else (place + END, high)
 
-    def __getitem__(self, key: K) -> V:
-        if (pair := self._pairs.get(table_place_of(key))) is None:
-            raise KeyError(key)
+    def _find(self, key: Any) -> Any:
+        """Return the place of a key's row, or None."""
+        place = table_place_of(key)
+        if place not in self._pairs and self._key_type is not None:
+            place = table_place_of(key := self._key_type.bound(key))
+        if (pair := self._pairs.get(place)) is None:
+            return None
         require_same_key(pair[0], key)
-        return pair[1]
+        return place
+
+    def __getitem__(self, key: K) -> V:
+        if (place := self._find(key)) is None:
+            raise KeyError(key)
+        return self._pairs[place][1]
 
     def __setitem__(self, key: K, value: V) -> None:
+        if self._key_type is not None:
+            key = self._key_type.key(key)
         place = table_place_of(key)
         stored, _ = self._pairs.get(place, (stored_key(key, place), value))
         require_same_key(stored, key)
         self._pairs[place] = stored, value
 
     def __delitem__(self, key: K) -> None:
-        if key not in self:
+        if (place := self._find(key)) is None:
             raise KeyError(key)
-        del self._pairs[table_place_of(key)]
+        del self._pairs[place]
 
     def __len__(self) -> int:
         return len(self._pairs)
@@ -143,7 +200,9 @@ class Table(MutableMapping[K, V]):
 
     def copy(self) -> Table[K, V]:
         """Return a new table with the same keys and values."""
-        return Table(self.range())
+        table = Table(self.range())
+        table._key_type = self._key_type
+        return table
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Table, (), None, None, self.range()
@@ -153,25 +212,14 @@ class Table(MutableMapping[K, V]):
         return f"Table({dict(self.range())!r})"
 
 
-def _kinds_of_times(key: Any) -> dict[int, str]:
-    """Describe the dates and datetimes in a key, by their position."""
-    kinds: dict[int, str] = {}
-    for position, part in enumerate(key if issubclass(key.__class__, tuple) else (key,)):
-        if isinstance(part, datetime):
-            kinds[position] = (
-                "a naive datetime" if part.utcoffset() is None else "an aware datetime"
-            )
-        elif isinstance(part, date):
-            kinds[position] = "a date"
-    return kinds
+def set_key_type(table: Table[Any, Any], key_type: KeyType | None) -> None:
+    """Make a real table convert the keys and bounds that it gets from now on."""
+    table._key_type = key_type  # pyright: ignore[reportPrivateUsage]
 
 
-def _span(prefix: object, place: bytes) -> tuple[bytes, bytes]:
-    """Return the bounds of the places whose keys start with a prefix."""
-    first = place.removesuffix(END)
-    if isinstance(prefix, tuple | str):
-        return first, first + AFTER
-    if not isinstance(prefix, bytes):
-        raise TypeError(f"prefix must be text, bytes or a tuple, not {prefix!r:.100}; use start=")
-    stem = first.rstrip(b"\xff")
-    return first, stem[:-1] + bytes([stem[-1] + 1])
+def convert_keys(table: Table[Any, Any], key_type: KeyType) -> None:
+    """Do `set_key_type`, and convert the keys that the table has. Raise `TypeError` before any change."""
+    changed = [(old, new) for old in table if (new := key_type.key(old)) is not old]
+    set_key_type(table, None)
+    table.update([(new, table.pop(old)) for old, new in changed])
+    set_key_type(table, key_type)

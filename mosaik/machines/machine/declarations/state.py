@@ -26,11 +26,11 @@ from mosaik.machines.machine.declarations.row_schema import (
     RowSchema,
 )
 from mosaik.machines.machine.declarations.running import is_running
-from mosaik.machines.machine.indexes.declaration import DeclaredIndex, declare_indexes, index_in
+from mosaik.machines.machine.indexes.declaration import declare_indexes, index_in
 from mosaik.schema.model import class_tag
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.key_kinds import KeyKinds, declared_kinds
+from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.read_only import has_mutable_record, read_only_copy
 from mosaik.state_machine.values.sets import stable_set_type
@@ -130,14 +130,11 @@ def _class_with_rows(of: Any) -> Any:
     return set if issubclass(set, cls) and issubclass(cls, Set) else None
 
 
-def _key_kinds(of: Any, index: DeclaredIndex | None) -> KeyKinds:
-    """Return the kinds of the keys of the tables that an attribute's type allows."""
-    with_enum_values = index is not None and index.has_enum_values
-    kinds: KeyKinds = frozenset()
-    for member in map(bare_type, union_members(bare_type(of))):
-        if class_in(member) is Table and (arguments := get_args(member)):
-            kinds |= declared_kinds(arguments[0], with_enum_values=with_enum_values)
-    return kinds
+def _key_type(of: Any) -> KeyType | None:
+    """Return the type of the keys of the tables that an attribute's type allows, if it has one."""
+    tables = [it for it in map(bare_type, union_members(bare_type(of))) if class_in(it) is Table]
+    keys = [(get_args(each) or (Any,))[0] for each in tables]
+    return KeyType(keys) if keys and all(has_places(it, in_table=True) for it in keys) else None
 
 
 class DeclaredState:
@@ -148,8 +145,8 @@ class DeclaredState:
         self.attributes: Final = dict(sorted(attributes.items()))
         self.indexes: Final = declare_indexes(self.attributes)
         #: By the label of an attribute.
-        self.key_kinds: Final = {
-            it.label: _key_kinds(it.of, self.indexes.get(name)) for name, it in attributes.items()
+        self.key_types: Final = {
+            it.label: key_type for it in attributes.values() if (key_type := _key_type(it.of))
         }
         # Every attribute has an entry, because an earlier default may have had a factory.
         self.factories: Final = {
@@ -222,10 +219,19 @@ def _without_retired(classes: Classes, version: int) -> Classes:
     return classes
 
 
+def _describe_keys(of: Any, default: Mapping[Any, Any]) -> str:
+    try:
+        if (key_type := _key_type(of)) is not None:
+            deque(map(key_type.key, default), 0)
+    except TypeError as error:
+        return str(error)
+    return ""
+
+
 def describe_mismatch(of: Any, default: Any) -> str:
     """Describe why a default is not of its type, as far as the codec of commands can tell."""
     if class_in(of) is Table:
-        return "" if isinstance(default, Mapping) else "a Table needs none"
+        return _describe_keys(of, default) if isinstance(default, Mapping) else "a Table needs none"
     if class_in(of) in _CONTAINERS and not isinstance(default, class_in(of)):
         return f"it is a {type(default).__name__}, not a {class_in(of).__name__}"
     try:

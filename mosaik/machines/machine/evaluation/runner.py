@@ -107,6 +107,7 @@ from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.read_only import read_only_copy
 from mosaik.state_machine.values.result_codec import ResultCodec
+from mosaik.state_machine.values.table import Table, set_key_type
 
 #: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
 SNAPSHOT_MARK: Final = b"\0rows1"
@@ -256,13 +257,22 @@ class Runner:
             return transaction.get(name)
         if self.query_context is not None:
             where = self.definition.state.attributes[name].where
-            return self.outside.read(where, partial(self._peek, name))
+            return self._with_key_type(name, self.outside.read(where, partial(self._peek, name)))
         if (index := self.definition.state.indexes.get(name)) is not None:
             table = scan(index, self.get(index.definition.source))
-            return read_only_copy(table, partial(write_refusal, index.where))
+            return self._with_key_type(
+                name, read_only_copy(table, partial(write_refusal, index.where))
+            )
         if name not in self._plain:
             self.set(name, self._peek(name))
         return self._plain[name]
+
+    def _with_key_type(self, name: str, copy: Any) -> Any:
+        """Let the copy of a table convert the keys of lookups, as the table does."""
+        if copy.__class__ is Table:
+            label = self.definition.state.attributes[name].label
+            set_key_type(copy, self._workspace.key_types.get(label))
+        return copy
 
     def export(self, name: str) -> Any:
         """Return an attribute for a copy of the machine, which may modify it."""
@@ -289,7 +299,7 @@ class Runner:
             raise self.outside.write_refusal(attribute.where, "assign")
         if attribute.index is not None:
             raise write_refusal(attribute.where)
-        self._plain[name] = assigned_form(attribute, value)
+        self._plain[name] = assigned_form(attribute, value, self._workspace.key_types)
 
     def calling(self, where: str, arguments: Iterable[Any]) -> AbstractContextManager[None]:
         """Return the context for a command that is called as a method, or refuse the call."""

@@ -17,7 +17,7 @@ the type of a key to one that needs the other form.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
@@ -58,7 +58,9 @@ from mosaik.machines.machine.views.view import ContainerView, elements_of, view_
 from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.values.classes import remember
+from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.stream import pack
+from mosaik.state_machine.values.table import Table, convert_keys
 
 #: What a default raises that cannot be rows. It fails the commands that use it, and not the group.
 UNSAVABLE: Final = (CodecError, TypeError, ValueError)
@@ -158,7 +160,7 @@ class Transaction:
             savepoint.steps.append(self._reversal_of_set(name))
         if name in self._loaded and value is not self._values[name]:
             del self._loaded[name]
-        self._values[name] = assigned_form(attribute, value)
+        self._values[name] = assigned_form(attribute, value, self._workspace.key_types)
         if self._values[name] is not value and type(value) in (set, dict):
             self._copied[name] = value, value.copy()
 
@@ -225,7 +227,7 @@ class Transaction:
         else:
             elements = CheckedElements(access, where, value, access.rows.collections[name], name)
             elements.require_fit = require_fit
-        elements.key_kinds = self._workspace.key_kinds.get(attribute.label)
+        elements.key_type = self._workspace.key_types.get(attribute.label)
         self._opened.append(elements)
         return view_of(VIEWS[value.__class__], elements)
 
@@ -236,7 +238,7 @@ class Transaction:
             return value
         rows = Collection(is_indexed=VIEWS[cls].is_indexed)
         elements = Elements(self.access, attribute.where, emptied(value), rows, None)
-        elements.key_kinds = self._workspace.key_kinds.get(attribute.label)
+        elements.key_type = self._workspace.key_types.get(attribute.label)
         self._opened.append(elements)
         view: Any = view_of(VIEWS[cls], elements)
         elements.is_writable = True
@@ -374,10 +376,14 @@ class Transaction:
             elements.close()
 
 
-def assigned_form(attribute: Attribute, value: Any) -> Any:
+def assigned_form(attribute: Attribute, value: Any, key_types: Mapping[str, KeyType]) -> Any:
     """Return what an assignment binds an attribute to. A view stays the same object."""
-    is_kept = isinstance(value, ContainerView) and attribute.has_rows(value.__class__)
-    return value if is_kept else attribute.stored(value)
+    if isinstance(value, ContainerView) and attribute.has_rows(value.__class__):
+        return value
+    stored = attribute.stored(value)
+    if type(stored) is Table and attribute.label in key_types:
+        convert_keys(stored, key_types[attribute.label])
+    return stored
 
 
 def _may_fill(attribute: Attribute) -> bool:

@@ -75,7 +75,7 @@ class Workspace:
         is_migrating: bool = False,
     ) -> None:
         defaults = defaults.without_unfit() if checks_reads else defaults
-        self.redefined: Final = undeclared_indexes(schema) if schema else {}
+        self.redefined: Final = undeclared_indexes(state, schema) if schema else {}
         self.indexes: Final = state.indexes | self.redefined
         tables = {name: Attribute(it.where, Table, {}) for name, it in self.redefined.items()}
         self.attributes: Final = tables | state.attributes_with(defaults)
@@ -88,7 +88,9 @@ class Workspace:
         self.read_guard: Final = guard if checks_reads else None
         self.write_guard: Final = guard if checks_writes else None
         # `migrate` may read a table by keys of an earlier type, and in a new group that table is empty.
-        self.key_kinds: Final = {} if is_migrating else state.key_kinds
+        self.key_types: Final = {
+            label: it.lenient() if is_migrating else it for label, it in state.key_types.items()
+        }
         self.marks: Final = marks_by_attribute(schema) if schema and self.write_guard else {}
         self.contradicted: Final = (
             _contradicted(schema, defaults) if schema and checks_reads else {}

@@ -19,6 +19,7 @@ from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import ConfigError
 from mosaik.schema.model import Index
+from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.table import Table
 
@@ -72,7 +73,13 @@ class DeclaredAttribute(Protocol):
 
 
 class DeclaredIndex(NamedTuple):
-    """A checked index. `text` spells its `definition`, and `getters` read the fields of a record."""
+    """A checked index.
+
+    Attributes:
+        text: Spells the `definition`. The rows hold it, to say how the index was built.
+        getters: Read the fields of a record.
+        types: Convert each of those, and then the record's key. None leaves one as it is.
+    """
 
     name: str
     where: str
@@ -80,7 +87,7 @@ class DeclaredIndex(NamedTuple):
     text: str
     getters: tuple[Callable[[Any], Any], ...]
     retired: int
-    has_enum_values: bool = False
+    types: tuple[KeyType | None, ...]
 
 
 def index_in(where: str, of: Any, default: Any) -> IndexOf | None:
@@ -126,19 +133,46 @@ def _declare(
         )
     _require_retired_with(own, source.where, retired_of(source.of))
     has_dicts, stored_fields = False, fields
-    has_enum_values = False
     if not variables_of(source.of):  # A generic machine is checked once it has its arguments.
         key, records = _key_and_records(own, source)
         parts = [_field_type(own, records, each) for each in fields]
         _require_types(own, parts if is_unique else [*parts, key], key)
         has_dicts = _is_typed_dict(records[0])
-        has_enum_values = any(uses_enum_values(class_in(each)) for each in records)
         stored_fields = tuple(_stored_field(own, records, each) for each in fields)
     getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
     definition = Index(stored_source, stored_fields, is_unique)
+    types = entry_types(definition, source.of)
     return DeclaredIndex(
-        name, own.where, definition, str(definition), getters, retired_of(own.of), has_enum_values
+        name, own.where, definition, text_of(definition), getters, retired_of(own.of), types
     )
+
+
+def text_of(definition: Index) -> str:
+    """Return the `text` of an index. One that was built under another is built again."""
+    return f"{definition} by declared types"
+
+
+def entry_types(definition: Index, source: Any) -> tuple[KeyType | None, ...]:
+    """Return the `types` of an index, as far as the annotation of its source has them.
+
+    A field's value becomes a member only in a model that holds values. So an entry stays where it is if a
+    release widens the field to a union with the class of those values.
+    """
+    key, value = (*get_args(bare_type(unaliased(source))), Any, Any)[:2]
+    records = [it for it in map(bare_type, union_members(value)) if is_record(class_in(it))]
+    takes_values = any(uses_enum_values(class_in(each)) for each in records)
+    types: list[KeyType | None] = []
+    for name in definition.fields:
+        fields = [it for each in records for it in bound_fields(each) if it.stored_name == name]
+        types.append(_key_type([it.annotation for it in fields], takes_values=takes_values))
+    return *types, _key_type([key], takes_values=True)
+
+
+def _key_type(types: list[Any], *, takes_values: bool) -> KeyType | None:
+    members = [bare_type(it) for each in types for it in union_members(bare_type(each))]
+    classes = [validated_class(each) or each for each in members]
+    is_known = classes and all(has_places(each, in_table=True) for each in classes)
+    return KeyType(classes, takes_values=takes_values) if is_known else None
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
@@ -184,6 +218,11 @@ def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
                     f"{own.where} is an index by {where}, whose type cannot be a key of a Table. Use "
                     "a field that is text, bytes, a number, a UUID, a date, a datetime or an enum"
                 )
+    if any(uses_enum_values(class_in(it)) for it in records) and KeyType(types).is_ambiguous():
+        raise ConfigError(
+            f"{own.where} is an index by {name}, in which use_enum_values makes a member of an enum "
+            "look like another value. Turn that off, or derive the enum from the class of its values"
+        )
     return _spelling(types, without="None")
 
 

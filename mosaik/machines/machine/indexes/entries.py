@@ -15,17 +15,20 @@ IndexEntry = tuple[Any, Any]
 
 
 def entry_of(index: DeclaredIndex, key: Any, record: Any) -> IndexEntry | None:
-    """Return None if the record is left out. Raise `TypeError` if it lacks a field."""
+    """Return None if the record is left out. Raise `TypeError` if a field is missing or of another type."""
     parts: list[Any] = []
     try:
         for getter in index.getters:
             if (part := getter(record)) is None:
                 return None
             parts.append(part)
+        if not index.definition.is_unique:
+            parts.append(key)
+        for at, of in enumerate(index.types[: len(parts)]):
+            if of is not None and parts[at].__class__ not in of.exact:
+                parts[at] = of.key(parts[at])
     except (AttributeError, TypeError) as error:
         raise _cannot_hold(index, key, error) from error
-    if not index.definition.is_unique:
-        parts.append(key)
     return parts[0] if len(parts) == 1 else tuple(parts), key
 
 

@@ -29,6 +29,7 @@ from mosaik.machines.machine.sweeps.store import (
 )
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.view import ContainerView, elements_of
+from mosaik.state_machine.values.table import set_key_type
 
 #: Starts the name of the row that holds the definition with which an index was built.
 _BUILT: Final = "@index "
@@ -81,7 +82,8 @@ class IndexKeeper:
                 raise _not_readable(index, self._access.rows)
             source = self._get(index.definition.source)
             if self._access.is_query:
-                return scan(index, source)
+                set_key_type(scanned := scan(index, source), elements_of(value).key_type)
+                return scanned
             self._marks.append(built_mark(index))
         if self._access.is_query:
             return value

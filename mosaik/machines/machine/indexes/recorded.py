@@ -8,20 +8,22 @@ from typing import Any
 
 from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.row_schema import RowSchema
-from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex, entry_types, text_of
 from mosaik.schema.model import Attribute
 
 
-def undeclared_indexes(schema: RowSchema) -> dict[str, DeclaredIndex]:
+def undeclared_indexes(state: DeclaredState, schema: RowSchema) -> dict[str, DeclaredIndex]:
     """Return the indexes in force that this code lacks, or defines in another way."""
     return {
         name: DeclaredIndex(
             name=name,
             where=attribute.label or name,
             definition=index,
-            text=str(index),
+            text=text_of(index),
             getters=tuple(_getter(schema, field) for field in index.fields),
             retired=NEVER,
+            types=entry_types(index, getattr(state.attributes.get(index.source), "of", Any)),
         )
         for name, attribute in schema.stored.attributes.items()
         if (index := attribute.index)

@@ -36,8 +36,11 @@ class IndexView(TableView):
         self._refresh()
         return self._elements.frozen().iterate(what, reverse, "")
 
-    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
+    def range(self, **conditions: Any) -> Iterator[tuple[Any, Any]]:
         self._refresh()
+        return super().range(**conditions)
+
+    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         return self._elements.frozen().iterate(ITEMS, reverse, "", low, high)
 
     def _refuse(self, *_arguments: Any, **_named: Any) -> NoReturn:

@@ -143,6 +143,14 @@ class Collection:
         """Return the first place for side 0, and the last for side -1. There must be a row."""
         return self._leaves[side].places[side]
 
+    def first_place(self, low: Any, high: Any) -> Any:
+        """Return the first place from `low` and below `high`, or None."""
+        number = bisect_right(self._bounds, low)
+        for leaf in self._leaves[number : number + 2]:
+            if (at := bisect_left(places := leaf.places, low)) < len(places):
+                return places[at] if places[at] < high else None
+        return None
+
     def scan(
         self, low: Any = None, high: Any = None, *, reverse: bool = False
     ) -> Iterator[Columns]:

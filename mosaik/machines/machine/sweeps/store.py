@@ -98,8 +98,8 @@ def sweep_changes(rows: Rows, staged: Mapping[str, Sweep | None]) -> list[Change
             changes.append((PUT, SWEEPS, key.encode(), None, _encode(sweep)))
         elif exists:
             changes.append((DELETE, SWEEPS, key.encode()))
-        # A backfill gets its end together with its keys, so one without an end has started again.
-        if KEYS_PREFIX + key in rows.heads and (sweep is None or sweep.end is None):
+        # A backfill over a dict gets a number as its end together with its keys. Any other is a new one.
+        if KEYS_PREFIX + key in rows.heads and (sweep is None or type(sweep.end) is not int):
             changes.append((DROP, KEYS_PREFIX + key))
     if changes and SWEEPS not in rows.heads:
         return [(DEFINE, SWEEPS, SORTED, None), *changes]

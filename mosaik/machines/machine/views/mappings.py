@@ -23,7 +23,7 @@ from mosaik.machines.machine.views.view import (
     real,
     reflected,
 )
-from mosaik.state_machine.values.key_kinds import KeyKinds
+from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import MEMBER, place_of, require_same_key, table_place_of
 from mosaik.state_machine.values.table import Table
 
@@ -153,11 +153,32 @@ class TableView(_MappingView, Table[Any, Any]):
     _place_of = staticmethod(table_place_of)
     __init__: Any = object.__init__  # not that of `Table`
 
-    def _key_kinds(self) -> Iterator[KeyKinds]:
-        if declared := self._elements.key_kinds:
-            yield declared
-        # Until a migration, the keys may still be of an earlier type.
-        yield from islice(super()._key_kinds(), 1 if declared else None)
+    @property
+    def _key_type(self) -> KeyType | None:  # type: ignore[override]  # pyright: ignore[reportIncompatibleVariableOverride]
+        return self._elements.key_type
+
+    def _find(self, key: Any) -> Any:
+        """A stored key is found as it is, even if it has an earlier type, so that code can remove it."""
+        place, key_type = ContainerView._find(self, key), self._elements.key_type
+        if place is not None or key_type is None or key.__class__ in key_type.exact:
+            return place
+        converted = key_type.bound(key)
+        return None if converted is key else ContainerView._find(self, converted)
+
+    def _add(self, key: Any, value: Any) -> None:
+        key_type = self._elements.key_type
+        if key_type is not None and key.__class__ not in key_type.exact:
+            key = key_type.key(key)
+        ContainerView._add(self, key, value)
+
+    def copy(self) -> Any:
+        return Table.copy(self)
+
+    def _first_place(self, low: bytes, high: bytes) -> bytes | None:
+        return self._elements.rows.first_place(low, high)
+
+    def _key_at(self, place: bytes) -> Any:
+        return self._elements.key(self._elements.row(place)[0])
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         return self._elements.iterate(ITEMS, reverse, "", low, high)

@@ -312,3 +312,14 @@ def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyP
     bug.plant(monkeypatch)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         scenario()
+
+
+def test_backfill_over_a_table_does_not_inherit_the_keys_of_a_cancelled_one() -> None:
+    head = "@backfill(over='sums')\n    def other(self, key: int, row: int) -> None:"
+    other = "    @query\n", f"    {head}\n        self.sums[key] += 1\n\n    @query\n"
+    harness = filled(COUNT, attribute("sums: Table[int, int] = {1: 0, 2: 0}"), other)
+    run(harness, START)
+    harness.run_backfills(rows=2)
+    run(harness, "self.cancel('k'); self.context.start(Shop.other(), key='k')")
+    harness.run_backfills()
+    assert harness.machine.sums == {1: 1, 2: 1}

@@ -1,0 +1,229 @@
+"""`KeyType`: converts the keys of a `Table`, and the bounds of a range, to the declared type.
+
+Theory of operation
+-------------------
+`keys` sorts a value by its class, and Python does not enforce annotations. The value of an enum would be
+sorted apart from its member, and a `datetime` apart from the dates, where no lookup or range would meet it.
+So each key is converted first, but only if nothing is lost:
+
+* A value becomes the member of an enum that has it. A member that is also text or a number becomes that.
+* A number becomes another kind of number that equals it.
+
+A *bound* is what a range or a lookup compares the keys with. It need not be a possible key, as long as it is
+sorted among them: `0.5` among integers, any text among the members of a `StrEnum`, a shorter tuple, or None.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from copy import copy
+from decimal import Decimal
+from enum import Enum, Flag
+from operator import is_
+from types import NoneType
+from typing import Any, Final, Literal, NamedTuple, get_args
+
+from mosaik.encoding.annotations import bare_type, class_in, union_members
+from mosaik.encoding.wire_type import validated_class
+from mosaik.state_machine.values.keys import table_place_of
+
+#: In the order in which a number is converted.
+_NUMBERS: Final = (int, Decimal, float, bool)
+_NO_MATCH: Final[Any] = object()
+
+
+class _Tuple(NamedTuple):
+    """A tuple type. One that `is_variadic` has a single item."""
+
+    items: tuple["KeyType", ...]
+    is_variadic: bool
+
+    def item_types(self, length: int, *, may_be_short: bool) -> "tuple[KeyType, ...] | None":
+        """Return the type at each position of a tuple, or None if it cannot have this length."""
+        if self.is_variadic:
+            return self.items * length
+        fits = length <= len(self.items) if may_be_short else length == len(self.items)
+        return self.items[:length] if fits else None
+
+    def __str__(self) -> str:
+        return f"tuple[{', '.join(map(str, self.items))}{', ...' * self.is_variadic}]"
+
+
+class KeyType:
+    """The union of some declared types, for each of which `has_places` holds.
+
+    Args:
+        takes_values: Whether to convert a value to a member that does not equal it.
+
+    Attributes:
+        exact: The classes whose instances need no conversion.
+    """
+
+    __slots__ = ("_enums", "_is_strict", "_takes_values", "_tuples", "exact")
+
+    def __init__(self, types: Iterable[Any], *, takes_values: bool = True) -> None:
+        classes: set[Any] = set()
+        self._tuples: list[_Tuple] = []
+        for member in (bare_type(it) for each in types for it in union_members(bare_type(each))):
+            cls, arguments = class_in(member), get_args(member)
+            if cls is Literal:
+                classes.update(each.__class__ for each in arguments)
+            elif cls is tuple:
+                items = [
+                    KeyType([it], takes_values=takes_values) for it in arguments if it is not ...
+                ]
+                self._tuples.append(_Tuple(tuple(items), ... in arguments))
+            else:
+                classes.add(NoneType if cls is None else validated_class(cls) or cls)
+        self.exact: Final = frozenset(classes)
+        self._enums = [cls for cls in classes if issubclass(cls, Enum)]
+        self._takes_values = takes_values
+        self._is_strict = True
+
+    def __str__(self) -> str:
+        names = {"None" if cls is NoneType else cls.__name__ for cls in self.exact}
+        return " | ".join(sorted({*names, *map(str, self._tuples)}))
+
+    def lenient(self) -> "KeyType":
+        """Return this type for a migration, which passes what may be of an earlier type as it is."""
+        lenient = copy(self)
+        lenient._is_strict = False
+        return lenient
+
+    def is_ambiguous(self) -> bool:
+        """Return True if the value of a member is a key too, and another one than the member."""
+        members = (each for cls in self._enums for each in cls.__members__.values())
+        is_direct = any(self._convert(it.value, is_bound=False) != it for it in members)
+        return is_direct or any(it.is_ambiguous() for each in self._tuples for it in each.items)
+
+    def key(self, key: Any) -> Any:
+        """Return a key to store, or raise `TypeError`."""
+        return self._require(key, self._convert(key, is_bound=False), "the key ")
+
+    def bound(self, bound: Any, name: str = "the key ") -> Any:
+        """Return what to compare the keys with, or raise a `TypeError` that starts with `name`."""
+        return self._require(bound, self._convert(bound, is_bound=True), name)
+
+    def has_place(self, key: Any, place: bytes) -> bool:
+        """Return False for a stored key that is not where this type would put it."""
+        if not self._is_strict:
+            return True
+        converted = self._convert(key, is_bound=True)
+        return converted is not _NO_MATCH and table_place_of(converted) == place
+
+    def _require(self, given: Any, converted: Any, name: str) -> Any:
+        if converted is not _NO_MATCH:
+            return converted
+        if not self._is_strict:
+            return given
+        raise TypeError(f"{name}{given!r:.100} does not fit the type {self}; {self._remedy(given)}")
+
+    def _remedy(self, given: Any) -> str:
+        if not self._tuples:
+            return "convert it"
+        if not isinstance(given, tuple):
+            return "write a tuple of one item as (item,)"
+        parts: Any = given
+        items = zip(self._tuples[0].items, parts, strict=False)
+        misfits = (
+            of._remedy(it) for of, it in items if of._convert(it, is_bound=True) is _NO_MATCH
+        )
+        return next(misfits, "convert it")
+
+    def _convert(self, key: Any, *, is_bound: bool) -> Any:
+        if key.__class__ in self.exact or (is_bound and key is None):
+            return key
+        if isinstance(key, tuple) and not isinstance(key, Enum):
+            if (converted := self._convert_tuple(key, is_bound=is_bound)) is not _NO_MATCH:
+                return converted
+        elif is_bound and type(key) is list:  # JSON has no tuples.
+            return self._convert_tuple(key, is_bound=True)
+        return next(self._equivalents(key, is_bound=is_bound), _NO_MATCH)
+
+    def _convert_tuple(self, key: Any, *, is_bound: bool) -> Any:
+        """In a union, a type that needs no conversion comes first."""
+        found = _NO_MATCH
+        for each in self._tuples:
+            if (types := each.item_types(len(key), may_be_short=is_bound)) is None:
+                continue
+            parts = [
+                it if it.__class__ in of.exact else of._convert(it, is_bound=is_bound)
+                for of, it in zip(types, key, strict=True)
+            ]
+            if all(map(is_, parts, key)):
+                return tuple(key)
+            if found is _NO_MATCH and _NO_MATCH not in parts:
+                found = tuple(parts)
+        return found
+
+    def _equivalents(self, key: Any, *, is_bound: bool) -> Iterator[Any]:
+        """Yield what a value of another class may become, the best first."""
+        classes = self.exact
+        if isinstance(key, str) and str in classes:
+            yield str.__str__(key)
+        if isinstance(key, bytes) and any(issubclass(it, bytes) for it in classes - {*self._enums}):
+            yield key.value if isinstance(key, Enum) else key
+        if isinstance(key, _NUMBERS):
+            yield from _equal_numbers(key, [cls for cls in _NUMBERS if cls in classes])
+        for cls in self._enums:
+            yield from (it for it in _members_with(cls, key) if self._takes_values or it == key)
+        if is_bound and self._is_sorted_among_keys(key):
+            yield key
+
+    def _is_sorted_among_keys(self, bound: Any) -> bool:
+        if isinstance(bound, _NUMBERS):
+            # The float 0.1 is greater than Decimal("0.1"), so a range from there would skip that key.
+            other = float if isinstance(bound, Decimal) else Decimal
+            is_ambiguous = other in self.exact and not isinstance(bound, int)
+            return not is_ambiguous and any(issubclass(it, _NUMBERS) for it in self.exact)
+        bases = [base for base in (str, bytes) if isinstance(bound, base)]
+        return any(issubclass(cls, base) for cls in self.exact for base in bases)
+
+    def open_tuples(self, prefix: Any) -> int:
+        """Count the tuples at the end of a converted prefix that are too short for their type.
+
+        A longer tuple may follow each of those. Raise `TypeError` for a short one that is not at the end.
+        """
+        if type(prefix) is not tuple or not prefix:
+            return 0
+        parts: Any = prefix
+        counts: list[int] = []
+        for each in self._tuples:
+            if types := each.item_types(len(parts), may_be_short=True):
+                *closed, last = map(KeyType._short_tuples, types, parts)
+                counts += [] if any(closed) else [last]
+        if not counts and self._is_strict:
+            raise TypeError(
+                f"prefix={prefix!r:.100} goes on after a tuple that is shorter than in {self}; end it there"
+            )
+        return min(counts, default=0)
+
+    def _short_tuples(self, part: Any) -> int:
+        if type(part) is not tuple or not self._tuples:
+            return 0
+        parts: Any = part
+        inner = self.open_tuples(parts)
+        is_whole = any(
+            each.item_types(len(parts), may_be_short=False) is not None for each in self._tuples
+        )
+        return inner + 1 if inner or not is_whole else 0
+
+
+def _equal_numbers(number: Any, classes: list[Any]) -> Iterator[Any]:
+    place = table_place_of(number)  # It refuses NaN, and a `Decimal` that is too large to convert.
+    for cls in classes:
+        # A float counts as the digits that it is written with, and those must be exact.
+        given = float.__repr__(number) if cls is Decimal and isinstance(number, float) else number
+        with suppress(ArithmeticError):  # An infinity is no integer.
+            if table_place_of(converted := cls(given)) == place:
+                yield converted
+
+
+def _members_with(cls: Any, value: Any) -> Iterator[Any]:
+    """Yield the member with a value. Calling the class could run `_missing_`, which may return any."""
+    if isinstance(value, Enum):
+        return
+    yield from (each for each in cls.__members__.values() if each.value == value)
+    if issubclass(cls, Flag) and type(value) is int:
+        with suppress(ValueError):
+            if type(combined := cls(value)) is cls and combined.value == value:
+                yield combined
