@@ -70,6 +70,7 @@ from mosaik.primitives.encryption import (
     Keys,
     block_context,
     encrypt_stream,
+    in_blocks,
     keys_in_use,
     require_key,
 )
@@ -497,33 +498,76 @@ def _take(unread: bytearray, size: int) -> bytes:
     return data
 
 
+async def decrypt_backup(
+    keys: Keys, blocks: AsyncGenerator[bytes, None]
+) -> AsyncGenerator[bytes, None]:
+    """Undo `encrypt_backup` with the same keys, or raise `CodecError`. Closes ``blocks``."""
+    async with aclosing(blocks):
+        if not keys:
+            async for block in blocks:
+                yield block
+            return
+        preamble = bytearray()
+
+        async def after_preamble() -> AsyncGenerator[bytes, None]:
+            async for block in blocks:
+                missing = _ENCRYPTED_PREAMBLE.size - len(preamble)
+                preamble.extend(block[:missing])
+                yield block[missing:]
+
+        number = 0
+        async with (
+            aclosing(after_preamble()) as rest,
+            aclosing(in_blocks(rest, BLOCK_SIZE + OVERHEAD)) as messages,
+        ):
+            async for message in messages:
+                if crc32(preamble[:-4]).to_bytes(4) != preamble[-4:]:
+                    raise CodecError("its preamble fails its checksum")
+                context = block_context(bytes(preamble[:-4]), number)
+                if (plain := await run_in_thread(keys[0].decrypt, message, context)) is None:
+                    raise CodecError(f"block {number} fails authentication")
+                yield plain
+                number += 1
+
+
 async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerator[bytes, None]:
     """Yield the blocks of a backup, buffering about one frame. Raise instead of ending if it is invalid.
 
     An encrypted backup is passed on unread. The node that sends it has verified its contents.
     """
-    unread = bytearray()
-    start = _PREAMBLE.size
-
-    def verify_complete_frames() -> None:
-        nonlocal start
-        while len(unread) > start + _FRAME_HEADER.size:
-            length = min(_FRAME_HEADER.unpack_from(unread, start)[0], _MAX_FRAME)
-            # The last frame waits for the end of the stream, because nothing may follow a trailer.
-            if len(unread) <= start + _FRAME_HEADER.size + length:
-                return
-            next(pieces)
-            start = 0
-
-    pieces, magic = BackupReader(functools.partial(_take, unread), name).pieces(), b""
+    decoder, magic = BackupDecoder(name), b""
     async for block in blocks:
         magic += block[: len(_MAGIC) - len(magic)]
         if magic != _ENCRYPTED_MAGIC:
-            unread.extend(block)
-            await run_in_thread(verify_complete_frames)
+            await run_in_thread(list, decoder.feed(block))
         yield block
     if magic != _ENCRYPTED_MAGIC:
-        await run_in_thread(lambda: list(pieces))
+        await run_in_thread(list, decoder.finish())
+
+
+class BackupDecoder:
+    """A `BackupReader` for bytes that arrive in blocks: `feed` for each, and then `finish`."""
+
+    def __init__(self, name: str) -> None:
+        self._unread = bytearray()
+        self._pieces = BackupReader(functools.partial(_take, self._unread), name).pieces()
+        self._start = _PREAMBLE.size
+
+    def feed(self, block: bytes) -> Iterator[Piece]:
+        """Yield the frames that the next bytes complete."""
+        unread = self._unread
+        unread.extend(block)
+        while len(unread) > self._start + _FRAME_HEADER.size:
+            length = min(_FRAME_HEADER.unpack_from(unread, self._start)[0], _MAX_FRAME)
+            # The last frame waits for the end of the stream, because nothing may follow a trailer.
+            if len(unread) <= self._start + _FRAME_HEADER.size + length:
+                return
+            self._start = 0
+            yield next(self._pieces)
+
+    def finish(self) -> Iterator[Piece]:
+        """Yield the remaining frames, or raise if the backup is incomplete."""
+        return self._pieces
 
 
 class BackupReader:

@@ -1,0 +1,108 @@
+"""The names of a continuous backup's objects, which say what each one holds."""
+
+import re
+from typing import Final, NamedTuple
+
+from mosaik.errors import StorageMismatch
+from mosaik.primitives.encryption import Keys
+from mosaik.storage.backup.point import Moment
+
+#: The format of the names and of the runs.
+CONTINUOUS_FORMAT: Final = 1
+
+_PLAIN: Final = "plain"
+_FORMAT: Final = re.compile(r"[0-9a-f]{16}-v([0-9]{1,5})-")
+_NAME: Final = re.compile(
+    rf"([0-9a-f]{{16}})-v{CONTINUOUS_FORMAT}-([0-9a-f]{{16}})-([0-9a-f]{{16}}|{_PLAIN})"
+    r"-([0-9]{20})-([0-9]{20})-([0-9a-f]{8})-([0-9a-f]{8})-([0-9]{14})-([0-9]{14})\.(base|run)"
+)
+
+
+def group_prefix(group: bytes) -> str:
+    """Return the start of the names of all objects of the group with this id."""
+    return f"{group[:8].hex()}-"
+
+
+class Chain(NamedTuple):
+    """The first 16 hex digits of a group id and of a cluster id, and an encryption key's id or ``""``."""
+
+    group: str
+    cluster: str
+    key: str
+
+    @classmethod
+    def of(cls, group: bytes, cluster_id: bytes, keys: Keys) -> "Chain":
+        """Return the chain to which a member with these encryption keys writes."""
+        return cls(group[:8].hex(), cluster_id[:8].hex(), keys[0].id if keys else "")
+
+    @property
+    def prefix(self) -> str:
+        """The start of the names of this chain's objects."""
+        return f"{self.group}-v{CONTINUOUS_FORMAT}-{self.cluster}-{self.key or _PLAIN}-"
+
+
+class BackupObject(NamedTuple):
+    """A base or a run, as its name describes it.
+
+    Attributes:
+        after: The index before its first entry. A base also holds the state at this index.
+        last: The index of its last entry, or ``after`` if a base has none.
+        previous: The log's checksum at ``after``.
+        checksum: The log's checksum at ``last``.
+        start_ms: The log time of a base's snapshot, or 0 without one; or of a run's first entry.
+        end_ms: The log time at ``last``.
+    """
+
+    chain: Chain
+    after: int
+    last: int
+    previous: int
+    checksum: int
+    start_ms: int
+    end_ms: int
+    is_base: bool
+
+    @property
+    def name(self) -> str:
+        indices = f"{self.after:020}-{self.last:020}"
+        checksums = f"{self.previous:08x}-{self.checksum:08x}"
+        times = f"{self.start_ms:014}-{self.end_ms:014}"
+        kind = "base" if self.is_base else "run"
+        return f"{self.chain.prefix}{indices}-{checksums}-{times}.{kind}"
+
+    @property
+    def start(self) -> Moment:
+        """The earliest state that a base holds."""
+        return Moment(self.after, self.start_ms)
+
+    @property
+    def end(self) -> Moment:
+        return Moment(self.last, self.end_ms)
+
+
+def parse_name(name: str, url: str = "") -> BackupObject | None:
+    """Return the object with this name, or None for a file of something else.
+
+    A newer format raises `StorageMismatch`: to ignore its objects would restore an older state.
+    """
+    if (found := _FORMAT.match(name)) and int(found[1]) > CONTINUOUS_FORMAT:
+        raise StorageMismatch(
+            f"the backup has objects of format {found[1]}, but this version of mosaik reads only up "
+            f"to {CONTINUOUS_FORMAT}; upgrade mosaik",
+            url=url,
+        )
+    if not (found := _NAME.fullmatch(name)):
+        return None
+    group, cluster, key, after, last, previous, checksum, start_ms, end_ms, kind = found.groups()
+    if int(last) < int(after):
+        return None
+    return BackupObject(
+        Chain(group, cluster, "" if key == _PLAIN else key),
+        after=int(after),
+        last=int(last),
+        previous=int(previous, 16),
+        checksum=int(checksum, 16),
+        start_ms=int(start_ms),
+        end_ms=int(end_ms),
+        is_base=kind == "base",
+    )

@@ -1,0 +1,1 @@
+"""Tests of the stored side of continuous backup."""
