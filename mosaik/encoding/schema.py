@@ -76,7 +76,7 @@ class _Description(NamedTuple):
 @cached_by_type
 def _schemas(of: Any) -> Callable[[int], _Description]:
     Codec[Any](of)
-    root, marks = type_info(of), _Marks(of)
+    root, marks = type_info(of), Marks(of)
 
     @lru_cache
     def describe(version: int) -> _Description:
@@ -94,7 +94,7 @@ def required_version_of(of: Any) -> Callable[[Any], int] | None:
     if the type contains no `Since`. Raise `CodecError` if it cannot be encoded.
     """
     Codec[Any](of)
-    root, marks = type_info(of), _Marks(of)
+    root, marks = type_info(of), Marks(of)
     relevant = parts_leading_to(root, marks.concern)
     if not relevant:
         return None
@@ -116,7 +116,7 @@ def _measure_by_class(measure: Callable[[Any], int], known: dict[type, int], val
     return version
 
 
-class _Marks:
+class Marks:
     """The versions of the members that were added to the unions, enums and literals within a type."""
 
     def __init__(self, of: Any) -> None:
@@ -150,7 +150,7 @@ def _join(path: str, step: object) -> str:
 
 
 class _Describer:
-    def __init__(self, marks: _Marks, version: int) -> None:
+    def __init__(self, marks: Marks, version: int) -> None:
         self._version = version
         self._marks = marks
         self._later = {cls for cls, since in marks.classes.items() if since > version}
@@ -161,7 +161,7 @@ class _Describer:
 
     def describe(self, part: inspect.Type, path: str, note: str = "") -> Iterator[tuple[str, str]]:
         shapes: list[str] = []
-        members = sorted(members_of(part), key=_place_in_union)
+        members = sorted(members_of(part), key=place_in_union)
         later = [it for it, since in self._marks.constants(part).items() if since > self._version]
         if (form := text_form_of(part)) is not None:
             shapes.append(form.describe())
@@ -172,7 +172,7 @@ class _Describer:
                 shapes += constants_of(member, later)
             elif not isinstance(member, Record):
                 shapes.append(label_of(member))
-                for step, child in zip(_steps(member), children_of(member), strict=False):
+                for step, child in zip(steps_into(member), children_of(member), strict=False):
                     yield from self.describe(child, f"{path}[{step}]")
             elif len(members) > 1 and class_of(member) in self._later:
                 continue
@@ -203,7 +203,7 @@ class _Describer:
                 note += f", since {since}, default {encoded_default(default)}"
             elif config and config.omit_defaults and not field.required:
                 note += f", default {encoded_default(field.default)}"
-            elif _may_be_absent(part, field):
+            elif may_be_absent(part, field):
                 note += ", optional"
             if field.name != UNSET_FIELDS:
                 self.fields[_join(path, key)] = class_of(part), field.name
@@ -213,20 +213,22 @@ class _Describer:
             del self._paths[id(part)]
 
 
-def _place_in_union(member: inspect.Type) -> tuple[str, bool]:
+def place_in_union(member: inspect.Type) -> tuple[str, bool]:
     """Order the members that can hold records. Without a tag, a union has at most one map and one array."""
     if isinstance(member, Record):
         return repr(getattr(member, "tag", None)), is_positional(member)
     return repr(None), isinstance(member, inspect.CollectionType | inspect.TupleType)
 
 
-def _may_be_absent(part: Record, field: inspect.Field) -> bool:
+def may_be_absent(part: Record, field: inspect.Field) -> bool:
+    """Return True for an optional key of a typed dict, and for a field that may be `UNSET`."""
     if value_class(part) is dict:
         return not field.required
     return any(it.name == field.name and it.default is UNSET for it in fields_of(class_of(part)))
 
 
-def _steps(part: inspect.Type) -> Iterable[object]:
+def steps_into(part: inspect.Type) -> Iterable[object]:
+    """Return what a path calls each of the types within a container."""
     if isinstance(part, inspect.TupleType):
         return range(len(part.item_types))
     return ("item",) if isinstance(part, inspect.CollectionType) else ("key", "value")
@@ -244,7 +246,7 @@ def _record_shape(part: Record, paths: dict[int, str]) -> str:
 class _Measurer:
     """Finds the version that a value needs. It visits only the parts that lead to a `Since`."""
 
-    def __init__(self, root: inspect.Type, marks: _Marks, relevant: set[int]) -> None:
+    def __init__(self, root: inspect.Type, marks: Marks, relevant: set[int]) -> None:
         self._marks = marks
         self._relevant = relevant
         self._added = {id(it): added_fields(it) for it in walk(root) if isinstance(it, Record)}

@@ -90,13 +90,15 @@ class _Member(NamedTuple):
         name = self.cls.__dict__.get("__tag__", self.cls.__name__)
         return f"{_SECRET_LABEL}@{name}:" if is_secret(self.cls) else f"@{name}:"
 
-    def describe(self) -> str:
+    @property
+    def literals(self) -> tuple[Any, ...]:
+        return get_args(bare_type(self.of)) if class_in(self.of) is Literal else ()
+
+    def describe(self, *, with_values: bool = True) -> str:
         """Return its name in a schema, with all that limits the texts that it accepts."""
         limits: list[Any] = []
-        if issubclass(self.cls, Enum):
-            limits += [each.value for each in self.cls]
-        elif class_in(self.of) is Literal:
-            limits += get_args(bare_type(self.of))
+        if with_values:
+            limits += [it.value for it in self.cls] if issubclass(self.cls, Enum) else self.literals
         for meta in get_args(self.of)[1:] if get_origin(self.of) is Annotated else ():
             if isinstance(meta, msgspec.Meta):
                 limits.append([meta.min_length, meta.max_length, meta.pattern, meta.tz])
@@ -143,6 +145,19 @@ class TextForm:
     def describe(self) -> str:
         """Return the label of the texts in a schema. It must never change."""
         return f"text({' '.join(sorted(each.describe() for each in self._members))})"
+
+    def outline(self) -> str:
+        """Do `describe` without the values of enums and literals, which may come and go."""
+        members = sorted(each.describe(with_values=False) for each in self._members)
+        return f"text({' '.join(members)})"
+
+    def literal_texts(self) -> list[str]:
+        """Return the texts of the members that are literals, with their labels."""
+        return [each.label + value for each in self._members for value in each.literals]
+
+    def enum_labels(self) -> dict[Any, str]:
+        """Return the start of the texts of each member that is an enum."""
+        return {each.cls: each.label for each in self._members if issubclass(each.cls, Enum)}
 
     def write(self, value: Any, clock: ClockWriter = write_clock) -> Any:
         """Return what msgspec encodes for a value of one of `classes`, or for a text of one."""

@@ -343,7 +343,11 @@ class _Translator:
         stand_in = self._stand_ins[key] = msgspec.defstruct(
             cls.__name__,
             [(it.name, Any, UNSET) if it.name in optional else (it.name, Any) for it in fields],
-            namespace={"__stands_for__": cls, "__enum_values__": has_values},
+            namespace={
+                "__stands_for__": cls,
+                "__arguments__": get_args(record),
+                "__enum_values__": has_values,
+            },
             kw_only=True,
             eq=False,  # hashed by identity, so that it can be a key or an item of a set
             forbid_unknown_fields=True,

@@ -1,4 +1,4 @@
-"""Lists the differences between two descriptions of a machine's state. `verdicts` judges them.
+"""Lists the differences between two descriptions of a machine. `verdicts` judges them.
 
 Theory of operation
 -------------------
@@ -8,18 +8,24 @@ Whatever has no partner was added or removed.
 Where one release both removes and adds, the new thing may be the old one under another name, or something
 else. The description cannot tell, so that is a kind of change of its own, which is refused.
 
+Each change has the roles that it concerns. A class that is both stored and returned is compared once, and
+gets the stricter verdict.
+
 Each comparison names the properties that it covers. A difference in any other is `Kind.UNKNOWN`, so a
 property that the model gains is refused until it has a rule.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from msgspec.structs import asdict
 
+from mosaik.schema.calls.names import describe_call
 from mosaik.schema.history import History
 from mosaik.schema.model import (
+    NAMED,
+    NO_ROLE,
     Attribute,
     Class,
     ClassKind,
@@ -27,13 +33,14 @@ from mosaik.schema.model import (
     EnumValue,
     Field,
     Member,
-    Node,
-    StateSchema,
+    Role,
+    Schema,
     Type,
     spell,
     tag_of,
     unions_within,
 )
+from mosaik.schema.node import Node
 from mosaik.schema.renames import find_renames, renamed_history, renamed_schema
 from mosaik.schema.subtyping import matching_places, uncovered
 
@@ -54,6 +61,7 @@ class Kind(Enum):
     RETIRED_TOO_EARLY = auto()
     RETIRED_IN_SET = auto()
     REMOVED = auto()
+    REQUIRED_KEY_REMOVED = auto()
     ATTRIBUTE_REMOVED = auto()
     UNMARKED = auto()
     KEY_REPLACED = auto()
@@ -86,6 +94,8 @@ class Change(NamedTuple):
     Attributes:
         subject: What has changed, in the words of the code, such as "field Order.note".
         field: For `Kind.FIELD_ADDED`, the tag of the class and the stored name.
+        roles: Those in which it matters.
+        is_sent: Whether it is within a class that commands take too, which limits the remedies.
     """
 
     kind: Kind
@@ -93,22 +103,26 @@ class Change(NamedTuple):
     old: str = ""
     new: str = ""
     field: tuple[str, str] = ("", "")
+    roles: Role = Role.STORED
+    is_sent: bool = False
 
 
-def compare(
-    machine: str, old: StateSchema, new: StateSchema, history: History, version: int
-) -> list[Change]:
+def compare(machine: str, old: Schema, new: Schema, history: History, version: int) -> list[Change]:
     """Return the changes from `old`, which is in force in `version`, to the code that `new` describes."""
     renames = find_renames(old, new, history)
-    changes = [Change(Kind.CLASS_RENAMED, f"class {it[0]}", *it) for it in renames.items()]
+    changes = [
+        Change(Kind.CLASS_RENAMED, f"class {tag}", tag, to, roles=old.roles[tag] & NAMED)
+        for tag, to in renames.items()
+    ]
     old, history = renamed_schema(old, renames), renamed_history(history, renames)
     return [*changes, *_Comparison(machine, old, new, history, version).changes()]
 
 
 class _Comparison:
     def __init__(
-        self, machine: str, old: StateSchema, new: StateSchema, history: History, version: int
+        self, machine: str, old: Schema, new: Schema, history: History, version: int
     ) -> None:
+        self._machine = machine
         self._prefix = f"{machine}." if machine else ""
         self._old = old
         self._new = new
@@ -118,33 +132,47 @@ class _Comparison:
 
     def changes(self) -> Iterator[Change]:
         old, new = self._old, self._new
-        yield from _unknown("the state", old, new, "attributes", "classes", "call_enums")
+        covered = "attributes", "classes", "calls", "events", "rejections"
+        yield from _unknown("the machine", old, new, *covered)
         yield from self._attributes()
-        before, after = old.all_classes, new.all_classes
-        for tag in sorted(before.keys() | after.keys()):
-            if tag in old.classes and tag in new.classes:
-                yield from self._class(tag, before[tag], after[tag])
-            elif tag in old.classes:
-                yield Change(Kind.REMOVED, f"class {old.label(tag)}")
-            elif tag in self._live.classes:
-                yield self._added_class(tag, after[tag])
-            if tag in after and after[tag].kind in (ClassKind.ENUM, ClassKind.FLAG):
-                members = before[tag].members if tag in before else {}
-                yield from self._members(tag, members, after[tag].members)
-        for gone in sorted(old.call_enums.keys() - after.keys()):
-            for fresh in sorted(after.keys() - before.keys()):
-                yield from self._renumbered(gone, fresh)
+        for tag in sorted(old.classes.keys() | new.classes.keys()):
+            yield from self._tagged(tag)
+        yield from self._results()
 
-    def _renumbered(self, gone: str, fresh: str) -> Iterator[Change]:
-        """A call holds only the values of an enum, so no place tells whether that was renamed."""
-        old, new = self._old.call_enums[gone].members, self._new.all_classes[fresh].members
-        holders = {each.value: name for name, each in new.items() if each.value}
-        for name in sorted(old.keys() & new.keys()):
-            if (value := old[name].value) != new[name].value and value in holders:
-                subject = f"member {self._old.label(gone, name)}"
-                yield Change(
-                    Kind.ENUM_REPLACED, subject, new=self._new.label(fresh, holders[value])
-                )
+    def _tagged(self, tag: str) -> Iterator[Change]:
+        """Compare the classes with a tag in the roles that both have. One may be missing."""
+        old, new = self._old.classes.get(tag), self._new.classes.get(tag)
+        before, after = (each.roles.get(tag, NO_ROLE) for each in (self._old, self._new))
+        kept, gained = before & after & NAMED, self._live.roles.get(tag, NO_ROLE) & ~before & NAMED
+        if old is not None and new is not None and kept:
+            is_sent = Role.SENT in before & after
+            for change in self._class(tag, old, new, kept):
+                yield change._replace(roles=kept, is_sent=is_sent)
+        if Role.STORED in before & ~after:
+            yield Change(Kind.REMOVED, f"class {self._old.label(tag)}")
+        if new is not None and gained:
+            added = self._added_class(tag, new)._replace(roles=gained)
+            if Role.STORED in gained or added.kind is Kind.TAG_RESERVED:
+                yield added
+        if new is not None and new.kind in (ClassKind.ENUM, ClassKind.FLAG):
+            members = {} if old is None else old.members
+            yield from self._members(tag, members, new.members, before or after, kept)
+
+    def _results(self) -> Iterator[Change]:
+        old, new = self._old, self._new
+        for name in sorted(old.calls.keys() & new.calls.keys()):
+            before, after = old.calls[name], new.calls[name]
+            if before.kind is after.kind:
+                call = describe_call(after.kind, self._machine, name)
+                yield from _unknown(call, before, after, "arguments", "result", "wire")
+                role = Role.QUERY_RETURNED if after.is_query else Role.RETURNED
+                place = f"the result of {call}"
+                yield from _with_roles(role, self._type(place, before.result, after.result, role))
+        for name, *types in (
+            ("the events", old.events, new.events),
+            ("the rejections", old.rejections, new.rejections),
+        ):
+            yield from _with_roles(Role.RETURNED, self._type(name, *types, roles=Role.RETURNED))
 
     def _name(self, name: str, attribute: Attribute) -> str:
         noun = "attribute" if attribute.index is None else "index"
@@ -191,17 +219,19 @@ class _Comparison:
             is_early = new.retired_by <= self._version
             yield Change(Kind.RETIRED_TOO_EARLY if is_early else Kind.RETIRED, subject)
 
-    def _type(self, path: str, old: Type, new: Type) -> Iterator[Change]:
+    def _type(self, path: str, old: Type, new: Type, roles: Role = Role.STORED) -> Iterator[Change]:
+        roles = Role.STORED if Role.STORED in roles else NAMED
         for place, before, after in matching_places(old, new, path) if old != new else ():
             subject = f"the type of {place}"
             lost = uncovered(before, after)
+            fresh = [each for each in after if self._is_new(tag_of(each), roles)]
             # `Any` cannot have held a class that was not declared.
-            gained = [it for it in after if uncovered((it,), before) or self._is_new(tag_of(it))]
+            gained = [each for each in after if uncovered((each,), before) or each in fresh]
             if self._changes_enum_values(before, after):
                 yield Change(Kind.ENUM_VALUES, subject)
             elif lost and gained:
-                gone = sorted(set(map(tag_of, lost)) - {"", *self._new.classes})
-                if gone and any(self._is_new(tag_of(each)) for each in gained):
+                gone = sorted(set(map(tag_of, lost)) - {"", *self._new.tags_with(roles)})
+                if gone and fresh:
                     yield Change(Kind.CLASS_REPLACED, subject, gone[0], spell(gained))
                 else:
                     yield Change(Kind.RETYPED, subject, spell(lost), spell(gained))
@@ -210,10 +240,10 @@ class _Comparison:
             elif gained:
                 yield Change(Kind.WIDENED, subject, new=spell(gained))
 
-    def _is_new(self, tag: str) -> bool:
+    def _is_new(self, tag: str, roles: Role) -> bool:
         cls = self._new.classes.get(tag)
-        is_named_in_rows = cls is not None and cls.kind is not ClassKind.TYPED_DICT
-        return is_named_in_rows and tag not in self._old.classes
+        is_named = cls is not None and cls.kind is not ClassKind.TYPED_DICT
+        return is_named and not self._old.roles.get(tag, NO_ROLE) & roles
 
     def _changes_enum_values(self, old: Type, new: Type) -> bool:
         """Return True if code would get a value for a member, or a member that does not equal its value."""
@@ -229,14 +259,14 @@ class _Comparison:
         is_reserved = is_another or tag in history.former_tags
         return Change(Kind.TAG_RESERVED if is_reserved else Kind.ADDED, subject, tag)
 
-    def _class(self, tag: str, old: Class, new: Class) -> Iterator[Change]:
+    def _class(self, tag: str, old: Class, new: Class, roles: Role) -> Iterator[Change]:
         subject = f"class {self._old.label(tag)}"
         if old.kind is not new.kind:
             yield Change(Kind.KIND_CHANGED, subject, old.kind, new.kind)
             return
         covered = "label", "fields", "members", "scalar", "bases", "has_room", "private"
         # A model that stops taking extra fields keeps the stored ones.
-        yield from _unknown(subject, old, new, *covered, "has_extra")
+        yield from _unknown(subject, old, new, *covered, "has_extra", "wire")
         if old.label != new.label:
             yield Change(Kind.RENAMED, subject, new=self._new.label(tag))
         if old.members and old.scalar != new.scalar and tag in key_classes(self._old):
@@ -253,9 +283,9 @@ class _Comparison:
         for name in added:
             private = f"private attribute {self._new.label(tag, name)}"
             yield Change(Kind.FIELD_ADDED, private, new=name, field=(tag, name))
-        yield from self._fields(tag, old, new)
+        yield from self._fields(tag, old, new, roles)
 
-    def _fields(self, tag: str, old: Class, new: Class) -> Iterator[Change]:
+    def _fields(self, tag: str, old: Class, new: Class, roles: Role) -> Iterator[Change]:
         is_dict = new.kind is ClassKind.TYPED_DICT
         added = [name for name, it in new.fields.items() if not (name in old.fields or it.retired)]
         for name, before in old.fields.items():
@@ -264,9 +294,10 @@ class _Comparison:
                 yield from self._field(subject, name, before, after)
                 if after.retired and tag in _item_classes(self._old) & _item_classes(self._live):
                     yield Change(Kind.RETIRED_IN_SET, subject)
-                yield from self._type(self._new.label(tag, name), before.type, after.type)
+                yield from self._type(self._new.label(tag, name), before.type, after.type, roles)
             elif is_dict:
-                yield Change(Kind.KEY_REPLACED if added else Kind.REMOVED, subject, name)
+                kind = Kind.REMOVED if before.is_optional else Kind.REQUIRED_KEY_REMOVED
+                yield Change(Kind.KEY_REPLACED if added else kind, subject, name)
             else:
                 yield Change(Kind.UNMARKED, subject, name, _retiring_line(name, before))
         for name in added:
@@ -288,39 +319,52 @@ class _Comparison:
             yield Change(Kind.WIDENED, subject, new="NotRequired")
 
     def _members(
-        self, tag: str, old: Mapping[str, Member], new: Mapping[str, Member]
+        self,
+        tag: str,
+        old: Mapping[str, Member],
+        new: Mapping[str, Member],
+        roles: Role,
+        named: Role,
     ) -> Iterator[Change]:
+        """A value keeps its meaning in all `roles`. In the `named` ones, so does the name of a member."""
         reserved = self._history.removed_members.get(tag, {})
         known = reserved | {name: each.value for name, each in old.items()}
         for name in sorted(known.keys() & new.keys()):
             subject = f"member {self._old.label(tag, name)}"
             if known[name] != new[name].value:
                 before, after = (each or "an object" for each in (known[name], new[name].value))
-                yield Change(Kind.VALUE_CHANGED, subject, before, after)
+                yield Change(Kind.VALUE_CHANGED, subject, before, after, roles=roles)
             elif name in old and old[name].label != new[name].label:
-                yield Change(Kind.RENAMED, subject, new=new[name].label or name)
+                yield Change(Kind.RENAMED, subject, new=new[name].label or name, roles=roles)
         # An alias of a member that stays may come and go.
         kept = {new[name].value for name in old.keys() & new.keys()} - {""}
         removed = [name for name in old if name not in new and old[name].value not in kept]
         added = [name for name in new if name not in old and new[name].value not in kept]
-        is_stored = tag in self._old.classes and tag in self._new.classes
         for name in removed:
             subject = f"member {self._old.label(tag, name)}"
             alike = [each for each in added if new[each].value == old[name].value]
-            if alike or (added and is_stored):
-                yield Change(Kind.MEMBER_REPLACED, subject, name, (alike or added)[0])
-            elif is_stored:
-                yield Change(Kind.REMOVED, subject)
+            if alike:
+                yield Change(Kind.MEMBER_REPLACED, subject, name, alike[0], roles=roles)
+            elif added and named:
+                yield Change(Kind.MEMBER_REPLACED, subject, name, added[0], roles=named)
+            elif named:
+                yield Change(Kind.REMOVED, subject, roles=named)
         holders = {value: name for name, value in reserved.items() if value}
         for name in added:
             subject = f"member {self._new.label(tag, name)}"
             if name not in reserved and new[name].value in holders:
-                yield Change(Kind.VALUE_RESERVED, subject, holders[new[name].value], name)
-            elif is_stored:
-                yield Change(Kind.ADDED, subject)
+                yield Change(
+                    Kind.VALUE_RESERVED, subject, holders[new[name].value], name, roles=roles
+                )
+            elif named:
+                yield Change(Kind.ADDED, subject, roles=named)
 
 
-def key_classes(schema: StateSchema) -> set[str]:
+def _with_roles(roles: Role, changes: Iterable[Change]) -> Iterator[Change]:
+    return (each._replace(roles=roles) for each in changes)
+
+
+def key_classes(schema: Schema) -> set[str]:
     """Return the tags of the classes in the keys of attributes. Their values decide where the rows are."""
     keys = [
         each.arguments[0]
@@ -331,7 +375,7 @@ def key_classes(schema: StateSchema) -> set[str]:
     return {tag_of(each) for key in keys for union in unions_within(key) for each in union} - {""}
 
 
-def _item_classes(schema: StateSchema) -> set[str]:
+def _item_classes(schema: Schema) -> set[str]:
     """Return the tags of the classes within the items of sets. Their fields keep those items apart."""
     stored = schema.reachable(each.type for each in schema.attributes.values())
     sets = (each for each in stored if isinstance(each, Container) and each.name in _SETS)

@@ -1,7 +1,8 @@
 """`Recorded`: all that a record of the log says about the state of a `Machine`."""
 
 from mosaik.schema.history import History
-from mosaik.schema.model import Node, StateSchema
+from mosaik.schema.model import Schema
+from mosaik.schema.node import Node
 
 
 class EncodedDefaults(Node, frozen=True):
@@ -26,7 +27,7 @@ class Recorded(Node, frozen=True):
         revision: How often the schema or the calls have changed.
     """
 
-    schema: StateSchema | None = None
+    schema: Schema | None = None
     defaults: EncodedDefaults = EncodedDefaults()
     history: History = History()
     revision: int = 0

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from mosaik.schema.model import ClassKind, Node, StateSchema
+from mosaik.schema.model import ClassKind, Role, Schema
+from mosaik.schema.node import Node
 
 
 class History(Node, frozen=True):
@@ -26,16 +27,18 @@ class History(Node, frozen=True):
     removed_members: dict[str, dict[str, str]] = {}
     deleted_arguments: dict[str, str] = {}
 
-    def after(self, old: StateSchema, new: StateSchema) -> History:
+    def after(self, old: Schema, new: Schema) -> History:
         """Return the history once one schema has replaced another. Both have the same tags."""
         classes, members = dict(self.removed_classes), dict(self.removed_members)
-        for tag, cls in old.all_classes.items():
-            if cls.kind is ClassKind.RECORD:
+        before, after = (each.tags_with(Role.STORED | Role.RETURNED) for each in (old, new))
+        for tag, cls in old.classes.items():
+            if cls.kind is ClassKind.RECORD and tag in before:
                 classes[tag] = sorted(cls.fields)
             values = {name: each.value for name, each in cls.members.items()}
             members[tag] = members.get(tag, {}) | values
-        for tag, cls in new.all_classes.items():
-            classes.pop(tag, None)
+        for tag, cls in new.classes.items():
+            if tag in after:
+                classes.pop(tag, None)
             known = members.get(tag, {})
             members[tag] = {name: known[name] for name in known if name not in cls.members}
         members = {tag: each for tag, each in members.items() if each}

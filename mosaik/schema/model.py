@@ -1,20 +1,25 @@
-"""`StateSchema`: what the rows of a `Machine` may hold, as plain data.
+"""`Schema`: all that a `Machine` stores or passes, as plain data.
 
 It is a function of the code alone. Members agree on it, the log records it, and `mosaik schema dump` writes
 it. Every key is a stored name. A `label` is the name in the code, where that is another one, and serves only
 to show it. `Recorded` adds what a group remembers of its earlier releases.
+
+One table has the classes of attributes, arguments, results, events and rejections. Where a class occurs gives
+it its `Role`, and it may have several.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from enum import StrEnum
+from enum import Flag, StrEnum, auto
+from functools import cached_property
 from typing import Final, TypeAlias
 
-import msgspec
 from msgspec.structs import replace
 
 from mosaik.encoding.records import NEVER, UNVERSIONED
+from mosaik.schema.node import Node
+from mosaik.schema.wire import Form, ShortSlot, tags_in
 
 ANY: Final = "Any"
 #: The name of a `Container` that is a tuple of any length.
@@ -23,8 +28,23 @@ VARIADIC_TUPLE: Final = "tuple..."
 DICT_KINDS: Final = ("dict", "OrderedDict", "defaultdict", "Counter")
 
 
-class Node(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A part of a description. What a reader does not know is an error, and is never skipped."""
+class Role(Flag):
+    """What a machine does with the values of a type. That decides which edits are safe."""
+
+    #: In an attribute.
+    STORED = auto()
+    #: In an argument of a command or a task, which timers and tasks also hold.
+    SENT = auto()
+    #: In a result of a command, an event or a rejection, which the log also holds.
+    RETURNED = auto()
+    #: In an argument or a result of a query, which nothing holds.
+    QUERY_SENT = auto()
+    QUERY_RETURNED = auto()
+
+
+NO_ROLE: Final = Role(0)
+#: The roles in which each value names its class. A call does not.
+NAMED: Final = Role.STORED | Role.RETURNED | Role.QUERY_RETURNED
 
 
 class Container(Node, frozen=True, tag="container", tag_field="is"):
@@ -140,6 +160,8 @@ class ClassKind(StrEnum):
     FLAG = "flag"
     #: A text or bytes, such as a path or a class from `register_type`.
     OPAQUE = "opaque"
+    #: A subclass of `Rejected`. Its fields are its annotated attributes.
+    REJECTION = "rejection"
 
 
 class Class(Node, frozen=True):
@@ -151,6 +173,7 @@ class Class(Node, frozen=True):
         has_room: Whether an instance can have attributes that are not fields.
         has_extra: Whether it is a model with ``extra="allow"``.
         private: The private attributes of a model that have a default.
+        wire: How calls encode it, if any does.
     """
 
     kind: ClassKind
@@ -162,26 +185,103 @@ class Class(Node, frozen=True):
     has_room: bool = False
     has_extra: bool = False
     private: list[str] = []
+    wire: tuple[Form, ...] = ()
 
 
-class StateSchema(Node, frozen=True):
-    """The attributes by name, and their classes by tag.
+class CallKind(StrEnum):
+    """What a call runs. A backfill is a command."""
+
+    COMMAND = "command"
+    QUERY = "query"
+    TASK = "task"
+
+
+class Call(Node, frozen=True):
+    """A command, a query or a task. `wire` says how its `arguments` are encoded."""
+
+    kind: CallKind = CallKind.COMMAND
+    arguments: dict[str, Type] = {}
+    result: Type = ("None",)
+    wire: dict[str, ShortSlot] = {}
+
+    @property
+    def is_query(self) -> bool:
+        return self.kind is CallKind.QUERY
+
+
+class Schema(Node, frozen=True, dict=True):
+    """The attributes and the calls by name, and all their classes by tag.
 
     Attributes:
-        call_enums: The enums that only calls and results have. Their values must keep their meaning too.
+        calls: The name of a task starts with `TASK_PREFIX`.
+        events: The union of the types that the machine lists as its events.
+        rejections: Likewise its subclasses of `Rejected`.
     """
 
     attributes: dict[str, Attribute] = {}
     classes: dict[str, Class] = {}
-    call_enums: dict[str, Class] = {}
+    calls: dict[str, Call] = {}
+    events: Type = ()
+    rejections: Type = ()
 
-    @property
-    def all_classes(self) -> dict[str, Class]:
-        return self.call_enums | self.classes
+    @cached_property
+    def roles(self) -> dict[str, Role]:
+        """The roles of each class, by its tag."""
+        commands = [each for each in self.calls.values() if not each.is_query]
+        queries = [each for each in self.calls.values() if each.is_query]
+        results = [self.events, self.rejections, *(each.result for each in commands)]
+        found = {
+            Role.STORED: map(tag_of, self.reachable(it.type for it in self.attributes.values())),
+            Role.SENT: self._sent(commands),
+            Role.RETURNED: self._returned(results, commands),
+            Role.QUERY_SENT: self._sent(queries),
+            Role.QUERY_RETURNED: self._returned([it.result for it in queries], commands + queries),
+        }
+        roles = dict.fromkeys(self.classes, NO_ROLE)
+        for role, tags in found.items():
+            roles.update({tag: roles[tag] | role for tag in tags if tag in roles})
+        return roles
+
+    def _sent(self, calls: list[Call]) -> set[str]:
+        found = set(map(tag_of, self.reachable(of for it in calls for of in it.arguments.values())))
+        pending = [tag for each in calls for tag in tags_in(each.wire)]
+        seen: set[str] = set()
+        while pending:
+            if (tag := pending.pop()) not in seen and tag in self.classes:
+                seen.add(tag)
+                pending += [it for form in self.classes[tag].wire for it in tags_in(form.fields)]
+        return found | seen
+
+    def _returned(self, types: list[Type], calls: list[Call]) -> set[str]:
+        """`Any` may hold an instance of each class that the calls name."""
+        if ANY in (found := self.reachable(types)):
+            named = self.reachable(of for it in calls for of in (it.result, *it.arguments.values()))
+            dicts = {tag for tag, it in self.classes.items() if it.kind is ClassKind.TYPED_DICT}
+            found |= self.reachable((it,) for it in named if tag_of(it) not in ("", *dicts))
+        return set(map(tag_of, found))
+
+    def tags_with(self, roles: Role) -> set[str]:
+        """Return the tags of the classes that have any of these roles."""
+        return {tag for tag, each in self.roles.items() if each & roles}
+
+    @cached_property
+    def state(self) -> Schema:
+        """What rows may hold: the attributes and their classes."""
+        stored = (tag for tag, roles in self.roles.items() if Role.STORED in roles)
+        return Schema(self.attributes, {it: replace(self.classes[it], wire=()) for it in stored})
+
+    def without_unused(self) -> Schema:
+        """Return the schema without the classes that have no role."""
+        return replace(self, classes={it: self.classes[it] for it in self.roles if self.roles[it]})
+
+    def without_queries(self) -> Schema:
+        """Return what the log may hold."""
+        calls = {name: each for name, each in self.calls.items() if not each.is_query}
+        return replace(self, calls=calls).without_unused()
 
     def label(self, tag: str, part: str = "") -> str:
         """Return what the code calls a class, or one of its fields or members."""
-        cls = self.classes.get(tag) or self.call_enums.get(tag) or Class(ClassKind.OPAQUE)
+        cls = self.classes.get(tag) or Class(ClassKind.OPAQUE)
         name = cls.label or tag.rpartition(":")[2]
         found = cls.fields.get(part) or cls.members.get(part) or Member()
         return f"{name}.{found.label or part}" if part else name
@@ -197,21 +297,18 @@ class StateSchema(Node, frozen=True):
                     pending += [field.type for field in cls.fields.values()]
         return found
 
-    def without_retired(self, version: int = UNVERSIONED) -> StateSchema:
-        """Return the schema without what a version has retired, by default without all that is marked."""
+    def without_retired(self, version: int = UNVERSIONED) -> Schema:
+        """Return the schema without what a version has retired, by default without all that is marked.
+
+        The `wire` of calls keeps what is retired, because older callers still send it.
+        """
         attributes = {name: it for name, it in self.attributes.items() if version < it.retired_by}
         classes: dict[str, Class] = {}
         for tag, cls in self.classes.items():
             fields = {name: it for name, it in cls.fields.items() if version < it.retired_by}
             classes[tag] = replace(cls, fields=fields)
         rest = replace(self, attributes=attributes, classes=classes)
-        if rest == self:
-            return self
-        types = (each.type for each in attributes.values())
-        used = set(map(tag_of, rest.reachable(types)))
-        enums = {tag: cls for tag, cls in classes.items() if tag not in used and cls.members}
-        classes = {tag: cls for tag, cls in classes.items() if tag in used}
-        return StateSchema(attributes, classes, self.call_enums | enums)
+        return self if rest == self else rest.without_unused()
 
 
 def class_tag(name: str, module: str) -> str:

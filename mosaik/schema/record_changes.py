@@ -14,7 +14,14 @@ _MAX_LISTED: Final = 20
 _VERBS: Final = {
     **dict.fromkeys((Kind.ADDED, Kind.FIELD_ADDED, Kind.INDEX_ADDED), "adds"),
     **dict.fromkeys(
-        (Kind.REMOVED, Kind.ATTRIBUTE_REMOVED, Kind.INDEX_REMOVED, Kind.RETIRED), "removes"
+        (
+            Kind.REMOVED,
+            Kind.REQUIRED_KEY_REMOVED,
+            Kind.ATTRIBUTE_REMOVED,
+            Kind.INDEX_REMOVED,
+            Kind.RETIRED,
+        ),
+        "removes",
     ),
     **dict.fromkeys((Kind.RENAMED, Kind.CLASS_RENAMED), "renames"),
 }

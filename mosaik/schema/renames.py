@@ -12,22 +12,25 @@ from msgspec.structs import replace
 from mosaik.schema.history import History
 from mosaik.schema.model import (
     ANY,
+    NAMED,
     Alternative,
     Attribute,
+    Call,
     Class,
     ClassKind,
     Constant,
     Container,
     EnumValue,
-    Field,
     Reference,
-    StateSchema,
+    Role,
+    Schema,
     Type,
     tag_of,
     union_of,
     unions_within,
 )
 from mosaik.schema.subtyping import matching_places
+from mosaik.schema.wire import renamed_slots
 
 T = TypeVar("T")
 
@@ -35,18 +38,23 @@ T = TypeVar("T")
 Renames = Mapping[str, str]
 
 
-def find_renames(old: StateSchema, new: StateSchema, history: History) -> Renames:
-    """Return the classes of `old` that have another tag in `new`."""
-    gone = old.classes.keys() - new.all_classes.keys()
-    fresh = new.classes.keys() - old.all_classes.keys()
+def find_renames(old: Schema, new: Schema, history: History) -> Renames:
+    """Return the classes of `old` that have another tag in `new`. What the log holds decides first."""
+    renames = _find(old, new, history, Role.STORED | Role.RETURNED)
+    of_queries = _find(renamed_schema(old, renames), new, history, NAMED)
+    return renames | {tag: it for tag, it in of_queries.items() if tag not in renames.values()}
+
+
+def _find(old: Schema, new: Schema, history: History, roles: Role) -> dict[str, str]:
+    gone, fresh = _only_in(old, new, roles), _only_in(new, old, roles)
     former = history.former_tags
     renames = {former[tag]: tag for tag in sorted(fresh) if former.get(tag) in gone}
     if gone and fresh:
-        gone -= {*renames, *_in_unions(old)}
-        fresh -= {*former, *history.removed_classes, *_in_unions(new)}
+        gone -= {*renames, *_in_unions(old, roles)}
+        fresh -= {*former, *history.removed_classes, *_in_unions(new, roles)}
     # Each round can look into the classes that the one before has paired.
     while gone and fresh:
-        pairs = _classes_in_one_place(renamed_schema(old, renames), new)
+        pairs = _classes_in_one_place(renamed_schema(old, renames), new, roles)
         pair = next((it for it in pairs if it[0] in gone and it[1] in fresh), None)
         if pair is None:
             break
@@ -56,31 +64,50 @@ def find_renames(old: StateSchema, new: StateSchema, history: History) -> Rename
     return renames
 
 
-def _tags_in(schema: StateSchema, union: Type) -> set[str]:
+def _only_in(schema: Schema, other: Schema, roles: Role) -> set[str]:
+    """Return the classes with some of these roles that have none of those in the other schema.
+
+    An enum that stays does not count, because its values must keep their meaning in each role.
+    """
+    return {
+        tag
+        for tag in schema.tags_with(roles)
+        if tag not in other.classes
+        or not (schema.roles[tag] & other.roles[tag] & roles or other.classes[tag].members)
+    }
+
+
+def _tags_in(schema: Schema, union: Type) -> set[str]:
     tags = set(map(tag_of, union)) & schema.classes.keys()
     return {tag for tag in tags if schema.classes[tag].kind is not ClassKind.OPAQUE}
 
 
-def _fields_of(schema: StateSchema) -> dict[tuple[str, str], Field]:
-    fields: dict[tuple[str, str], Field] = {
-        ("", name): it for name, it in schema.attributes.items()
-    }
-    for tag, cls in schema.classes.items():
-        fields.update({(tag, name): each for name, each in cls.fields.items()})
-    return fields
+def _places_of(schema: Schema, roles: Role) -> dict[tuple[str, str], Type]:
+    """Return the types of the attributes, results and fields that have one of these roles."""
+    places = {("", name): each.type for name, each in schema.attributes.items()}
+    for name, call in schema.calls.items():
+        if Role.QUERY_RETURNED in roles or not call.is_query:
+            places["@result", name] = call.result
+    for tag in schema.tags_with(roles):
+        places.update({(tag, name): it.type for name, it in schema.classes[tag].fields.items()})
+    # A list of several classes proves no rename, and does not speak against one.
+    for name, listed in ("events", schema.events), ("rejections", schema.rejections):
+        if len(listed) == 1:
+            places["@listed", name] = listed
+    return places
 
 
-def _in_unions(schema: StateSchema) -> Iterator[str]:
-    for field in _fields_of(schema).values():
-        for union in unions_within(field.type):
+def _in_unions(schema: Schema, roles: Role) -> Iterator[str]:
+    for place in _places_of(schema, roles).values():
+        for union in unions_within(place):
             if len(tags := _tags_in(schema, union)) > 1 or ANY in union:
                 yield from tags
 
 
-def _classes_in_one_place(old: StateSchema, new: StateSchema) -> Iterator[tuple[str, str]]:
-    before, after = _fields_of(old), _fields_of(new)
+def _classes_in_one_place(old: Schema, new: Schema, roles: Role) -> Iterator[tuple[str, str]]:
+    before, after = _places_of(old, roles), _places_of(new, roles)
     for key in sorted(before.keys() & after.keys()):
-        for _, ours, theirs in matching_places(before[key].type, after[key].type):
+        for _, ours, theirs in matching_places(before[key], after[key]):
             for one, other in zip(_tags_in(old, ours), _tags_in(new, theirs), strict=False):
                 if old.classes[one].kind is new.classes[other].kind:
                     yield one, other
@@ -101,10 +128,13 @@ def renamed_history(history: History, renames: Renames) -> History:
     )
 
 
-def renamed_schema(schema: StateSchema, renames: Renames) -> StateSchema:
+def renamed_schema(schema: Schema, renames: Renames) -> Schema:
     """Return a schema that has the new tags."""
     if not renames:
         return schema
+    # A class that only calls have may be in the way.
+    taken = (schema.classes.keys() - renames.keys()) & {*renames.values()}
+    renames = {tag: f"(earlier):{tag}" for tag in taken} | {**renames}
 
     def reference(of: str | Reference) -> str | Reference:
         return of if isinstance(of, str) else Reference(renames.get(of.name, of.name))
@@ -127,10 +157,18 @@ def renamed_schema(schema: StateSchema, renames: Renames) -> StateSchema:
 
     def cls(each: Class) -> Class:
         fields = {name: replace(it, type=union(it.type)) for name, it in each.fields.items()}
-        return replace(each, fields=fields, bases=sorted(renames.get(it, it) for it in each.bases))
+        bases = sorted(renames.get(it, it) for it in each.bases)
+        wire = tuple(replace(it, fields=renamed_slots(it.fields, renames)) for it in each.wire)
+        return replace(each, fields=fields, bases=bases, wire=wire)
 
-    return StateSchema(
+    def call(each: Call) -> Call:
+        arguments = {name: union(of) for name, of in each.arguments.items()}
+        return Call(each.kind, arguments, union(each.result), renamed_slots(each.wire, renames))
+
+    return Schema(
         {name: attribute(each) for name, each in schema.attributes.items()},
         {renames.get(tag, tag): cls(each) for tag, each in schema.classes.items()},
-        schema.call_enums,
+        {name: call(each) for name, each in schema.calls.items()},
+        union(schema.events),
+        union(schema.rejections),
     )

@@ -1,10 +1,11 @@
-"""The verdict and the words for each kind of change to the state. `calls.compare` has those for calls."""
+"""The verdict and the words for each kind of change. A change gets the strictest verdict of its roles."""
 
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.schema.compare import Change, Kind
+from mosaik.schema.model import Role
 
 
 class _Rule(NamedTuple):
@@ -40,6 +41,9 @@ _RULES: Final = {
     Kind.INDEX_ADDED: _Rule(Verdict.ADDITION, "{subject}"),
     Kind.INDEX_CHANGED: _Rule(Verdict.ADDITION, _CHANGED, "It will be built again"),
     Kind.REMOVED: _Rule(Verdict.NARROWING, "{subject} was removed", "No stored value may need it"),
+    Kind.REQUIRED_KEY_REMOVED: _Rule(
+        Verdict.NARROWING, "{subject} was removed", "No stored value may need it"
+    ),
     Kind.NARROWED: _Rule(Verdict.NARROWING, _CHANGED, "The stored values must allow that"),
     Kind.ATTRIBUTE_REMOVED: _Rule(
         Verdict.NARROWING,
@@ -152,16 +156,102 @@ _NO_DEFAULT: Final = _Rule(
     "and drop `| None`",
 )
 
+_RETURNED: Final = "results, events or rejections"
+_UNREADABLE: Final = "An earlier result or event that needs it can no longer be read"
+_OTHER_CLASS: Final = "Restore it. Or add a class with another name, and declare a union of both"
+#: The rules for what is returned, where they differ. No migration reaches a client or a cached result.
+_RULES_OF_RETURNED: Final = {
+    Kind.RETIRED: _Rule(
+        Verdict.FREE, "{subject} is retired", "Clients that still read it will be refused"
+    ),
+    Kind.ADDED: _Rule(Verdict.FREE, "{subject} was added"),
+    Kind.FIELD_ADDED: _Rule(Verdict.FREE, "{subject} was added", ends_rollback=True),
+    Kind.WIDENED: _Rule(
+        Verdict.FREE, "{new} was added to {subject}", "Clients with older code read it as Unknown"
+    ),
+    Kind.ROOM_ADDED: _Rule(Verdict.FREE, "{subject} has room for other attributes"),
+    Kind.REMOVED: _Rule(Verdict.FREE, "{subject} was removed", _UNREADABLE),
+    Kind.UNMARKED: _RULES[Kind.UNMARKED]._replace(
+        text=f"{{subject}} was removed or renamed, but {_RETURNED} have it"
+    ),
+    Kind.RETYPED: _Rule(
+        Verdict.NEEDS_MARK,
+        f"{_CHANGED}, but earlier {_RETURNED} keep their type, and older clients expect it",
+        "Declare `{old} | {new}`. The next release can drop `{old}`",
+    ),
+    Kind.CLASS_REPLACED: _RULES[Kind.CLASS_REPLACED]._replace(
+        text="{subject} has lost the class {old} and gained {new}, but earlier "
+        f"{_RETURNED} may hold {{old}}"
+    ),
+    Kind.PRIVATE_REPLACED: _RULES[Kind.PRIVATE_REPLACED]._replace(
+        advice="Declare both. The next release can drop {old}"
+    ),
+    Kind.VALUE_CHANGED: _RULES[Kind.VALUE_CHANGED]._replace(
+        text=f"the value of {_CHANGED}, so earlier values would become other members"
+    ),
+    Kind.REQUIRED_KEY_REMOVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was removed, but older clients expect that key",
+        "Write `{old}: NotRequired[TYPE]`. The next release can drop it",
+    ),
+    Kind.KEY_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        f"{{subject}} was removed or renamed, but {_RETURNED} have that key",
+        "Declare both keys as NotRequired[...]. The next release can drop {old}",
+    ),
+    Kind.REQUIRED_KEY_ADDED: _Rule(
+        Verdict.NEEDS_MARK,
+        f"{{subject}} was added, but earlier {_RETURNED} lack it",
+        "Write `{new}: NotRequired[TYPE]`. A later release can require it",
+    ),
+    Kind.ENUM_VALUES: _Rule(
+        Verdict.NEEDS_MARK,
+        f"use_enum_values was changed for {{subject}}, but earlier {_RETURNED} keep their form",
+        _OTHER_CLASS,
+    ),
+    Kind.KIND_CHANGED: _Rule(Verdict.NEEDS_MARK, _CHANGED, _OTHER_CLASS),
+}
+_NO_DEFAULT_OF_RETURNED: Final = _Rule(
+    Verdict.NEEDS_MARK,
+    f"{{subject}} was added, but earlier {_RETURNED} lack it, and {{old}}",
+    "Give it a constant default, as in `{new}: TYPE | None = None`",
+)
+_OF_LOG: Final = Role.STORED | Role.SENT | Role.RETURNED
+
 
 def judge(change: Change, version: int, default_flaw: Callable[[str, str], str]) -> SchemaChange:
     """Return the verdict on a change while a version is in force.
 
-    `default_flaw` says why the default of a new field cannot stand for the stored values, or returns "". That
-    is no part of the schema, because it calls the field's factory.
+    `default_flaw` says why the default of a new field cannot stand for the earlier values, or returns "".
+    That is no part of the schema, because it calls the field's factory.
     """
-    rule = _RULES.get(change.kind, _NO_RULE)
-    if change.kind is Kind.FIELD_ADDED and (flaw := default_flaw(*change.field)):
-        rule, change = _NO_DEFAULT, change._replace(old=flaw)
-    words = {**change._asdict(), "version": version, "next": version + 1}
+    flaw = default_flaw(*change.field) if change.kind is Kind.FIELD_ADDED else ""
+    rules = [
+        _rule(change.kind, it, has_flaw=bool(flaw)) for it in change.roles & _OF_LOG or change.roles
+    ]
+    rule = max(rules, key=lambda each: [*Verdict].index(each.verdict))
+    if not change.roles & _OF_LOG:
+        rule = _for_query(rule)
+    words = {**change._asdict(), "old": flaw or change.old, "version": version, "next": version + 1}
     text, advice = rule.text.format_map(words), rule.advice.format_map(words)
     return SchemaChange(rule.verdict, text, advice, rule.ends_rollback, change.subject)
+
+
+def _rule(kind: Kind, role: Role, *, has_flaw: bool) -> _Rule:
+    rule = _RULES.get(kind, _NO_RULE)
+    if role not in (Role.RETURNED, Role.QUERY_RETURNED):
+        return _NO_DEFAULT if has_flaw else rule
+    if has_flaw:
+        return _NO_DEFAULT_OF_RETURNED
+    if rule.verdict is Verdict.NARROWING:  # Only stored values can be checked.
+        rule = _Rule(Verdict.FREE, rule.text, _UNREADABLE)
+    return _RULES_OF_RETURNED.get(kind, rule)
+
+
+def _for_query(rule: _Rule) -> _Rule:
+    """Nothing holds a query or its result, so only a client with other code can be refused."""
+    if rule.verdict is Verdict.NEEDS_MARK:
+        return _Rule(Verdict.FREE, rule.text, "Clients with the old code cannot use its queries")
+    if rule.verdict is Verdict.ADDITION:
+        return _Rule(Verdict.FREE, f"{rule.text} was added")
+    return _Rule(Verdict.FREE, rule.text, "" if rule.advice == _UNREADABLE else rule.advice)

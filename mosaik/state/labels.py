@@ -1,10 +1,10 @@
 """Spells the recorded types with the names that the code has, in place of the stored ones."""
 
-from mosaik.schema.model import Container, Field, Index, StateSchema, spell, tag_of
+from mosaik.schema.model import Container, Field, Index, Schema, spell, tag_of
 from mosaik.schema.renames import renamed_schema
 
 
-def describe_types(schema: StateSchema) -> dict[str, str]:
+def describe_types(schema: Schema) -> dict[str, str]:
     """Return the type of each attribute by its stored name."""
     labels = {tag: cls.label for tag, cls in schema.classes.items() if cls.label}
     types: dict[str, str] = {}
@@ -18,7 +18,7 @@ def describe_types(schema: StateSchema) -> dict[str, str]:
     return types
 
 
-def _labelled(schema: StateSchema, index: Index) -> Index:
+def _labelled(schema: Schema, index: Index) -> Index:
     source = schema.attributes.get(index.source, Field())
     rows = [it for of in source.type if isinstance(of, Container) for it in of.arguments[-1]]
     classes = [schema.classes[tag] for tag in map(tag_of, rows) if tag in schema.classes]

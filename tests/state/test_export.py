@@ -17,7 +17,7 @@ from mosaik import ConfigError, IndexOf, Machine, StoredAs, Table, command
 from mosaik.errors import CodecError
 from mosaik.machines.machine.sweeps.planning import start_sweeps
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
-from mosaik.schema.model import StateSchema
+from mosaik.schema.model import Schema
 from mosaik.state import State, StateReader
 from mosaik.state.export import table
 from tests.client.member import member
@@ -128,7 +128,7 @@ async def test_columns_follow_the_values_without_a_recorded_schema(
     reader: StateReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = filled(reader)
-    monkeypatch.setattr(state._attributes.classes, "schema", StateSchema())
+    monkeypatch.setattr(state._attributes.classes, "schema", Schema())
     state.export("out")
     assert types("orders").items() > {("_key", "BIGINT"), ("price", "DECIMAL(38,3)")}
 

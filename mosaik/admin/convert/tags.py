@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from mosaik.admin.convert.old_formats import Inconvertible
 from mosaik.encoding.canonical import split_encoded
 from mosaik.schema.contents import Recorded
-from mosaik.schema.model import StateSchema
+from mosaik.schema.model import Schema
 from mosaik.schema.renames import renamed_history, renamed_keys, renamed_schema
 from mosaik.state_machine.values.classes import decode_header
 
@@ -34,17 +34,16 @@ class _Rejection(msgspec.Struct):
 
 def with_new_tags(contents: Recorded) -> Recorded:
     """Rename the classes in a record. Rows keep their tags, which the record then has as former ones."""
-    schema, history = contents.schema or StateSchema(), contents.history
-    tags = {*schema.all_classes, *history.removed_classes, *history.removed_members}
+    schema, history = contents.schema or Schema(), contents.history
+    tags = {*schema.classes, *history.removed_classes, *history.removed_members}
     renames = {tag: new for tag in tags if (new := _OLD_MODULE.sub("mosaik.", tag)) != tag}
     if not renames:
         return contents
-    call_enums = renamed_keys(schema.call_enums, renames)
     removed = renamed_keys(history.removed_classes, renames)
     fields = renamed_keys(contents.defaults.fields, renames)
     return replace(
         contents,
-        schema=contents.schema and replace(renamed_schema(schema, renames), call_enums=call_enums),
+        schema=contents.schema and renamed_schema(schema, renames),
         defaults=replace(contents.defaults, fields=fields),
         history=replace(renamed_history(history, renames), removed_classes=removed),
     )
@@ -75,7 +74,7 @@ def _convert_token(token: Raw) -> object:
 def require_tagged(encoded_header: bytes, contents: Recorded) -> None:
     """Refuse rows in which mosaik 0.11 has named a generic model by its class, although it has a tag."""
     name, bracket, _ = decode_header(encoded_header).name.partition("[")
-    classes = (contents.schema or StateSchema()).classes
+    classes = (contents.schema or Schema()).classes
     if not bracket or name in classes or name in contents.history.former_tags:
         return
     if any(each.label == name for each in classes.values()):

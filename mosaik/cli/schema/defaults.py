@@ -17,7 +17,7 @@ from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.schema.contents import Recorded
-from mosaik.schema.model import Class, ClassKind, Member, StateSchema, class_tag
+from mosaik.schema.model import Class, ClassKind, Member, Schema, class_tag
 from mosaik.schema.recorded import with_contents
 from mosaik.state.text import to_json
 from mosaik.state.values import StandIns
@@ -97,4 +97,4 @@ def _stand_ins(classes: Classes) -> StandIns:
         )
         for cls in enums
     }
-    return StandIns(with_contents(MachineRecord(), Recorded(StateSchema(classes=described))))
+    return StandIns(with_contents(MachineRecord(), Recorded(Schema(classes=described))))

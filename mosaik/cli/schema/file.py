@@ -20,7 +20,7 @@ from mosaik.primitives.machine_record import MachineRecord, MachineVersion
 from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.schema.calls.tree import tree_of
 from mosaik.schema.contents import Recorded
-from mosaik.schema.model import Container, StateSchema, tag_of
+from mosaik.schema.model import Container, Schema, tag_of
 from mosaik.schema.recorded import require_well_formed, with_contents
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 
@@ -59,7 +59,7 @@ class SchemaFile(
     earlier_commands: list[dict[str, str]] = []
     queries: dict[str, str] = {}
     tasks: dict[str, str] = {}
-    state: StateSchema | None = None
+    state: Schema | None = None
     defaults: dict[str, dict[str, Any]] = {}
 
     def record(self) -> MachineRecord:
@@ -100,7 +100,7 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
         commands={path: it for path, it in record.schema if not path.startswith(TASK_PREFIX)},
         tasks=_replace_prefix(described.commands, TASK_PREFIX, ""),
         queries=query_schema(runner.definition, record.version),
-        state=runner.definition.state_schema,
+        state=runner.definition.description,
         defaults=describe_defaults(runner.definition, record),
     )
 
@@ -160,7 +160,7 @@ def read_file(path: Path) -> SchemaFile:
     return described
 
 
-def _require_known_types(state: StateSchema) -> None:
+def _require_known_types(state: Schema) -> None:
     fields = [each for cls in state.classes.values() for each in cls.fields.values()]
     for each in state.reachable(it.type for it in (*state.attributes.values(), *fields)):
         if (tag := tag_of(each)) and tag not in state.classes:

@@ -32,7 +32,9 @@ def call_defaults(
     defaults: dict[str, bytes] = {}
     for call in union_members(call_type) if paths is None or paths else ():
         for path, (cls, name) in described_fields(call, version).items():
-            if (paths is None or path in paths) and (default := _encoded_default(call, cls, name)):
+            if (paths is None or path in paths) and (
+                default := encoded_field_default(call, cls, name)
+            ):
                 is_recorded = path in recorded and _is_of_field(recorded[path], cls, name)
                 defaults[path] = recorded[path] if is_recorded else default
     return defaults
@@ -57,7 +59,8 @@ def _is_of_field(encoded: bytes, cls: Any, name: str) -> bool:
     return False
 
 
-def _encoded_default(call: Any, cls: Any, name: str) -> bytes:
+def encoded_field_default(call: Any, cls: Any, name: str) -> bytes:
+    """Return the constant default of a field as a call has it, or no bytes if there is none."""
     if name == EXTRA_FIELDS:
         return Codec[Any](Any).encode({})
     for field in fields_of(cls):
@@ -81,7 +84,7 @@ def describe_retirements(call: Any, version: int) -> dict[str, str]:
             fields = fields_of(cls)
             if not any(it.name == name and it.retired == UNVERSIONED for it in fields):
                 continue
-            default = _encoded_default(call, cls, name)
+            default = encoded_field_default(call, cls, name)
             if not default and not part.is_optional:
                 raise ConfigError(
                     f"{cls.__name__}.{name} is retired, so it needs a constant default of its type, "

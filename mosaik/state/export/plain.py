@@ -20,7 +20,7 @@ from mosaik.schema.model import (
     ClassKind,
     Container,
     Reference,
-    StateSchema,
+    Schema,
     Type,
     bound_type,
 )
@@ -57,7 +57,7 @@ def json_scalar(value: Any) -> Any:
 class Plain:
     """Converts the values of one schema. An empty `Type` is one that the log does not record."""
 
-    def __init__(self, schema: StateSchema) -> None:
+    def __init__(self, schema: Schema) -> None:
         self.schema: Final = schema
         classes = schema.classes.items()
         self._opaque = {schema.label(tag) for tag, cls in classes if cls.kind is ClassKind.OPAQUE}

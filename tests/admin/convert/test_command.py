@@ -32,7 +32,7 @@ from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import split_effects
 from mosaik.schema.contents import Recorded
-from mosaik.schema.model import Class, ClassKind, StateSchema
+from mosaik.schema.model import Class, ClassKind, Schema
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.values.classes import Header
 from mosaik.storage.backup.format import check_backup, is_encrypted, read_runs, read_snapshot_chunks
@@ -232,7 +232,7 @@ def test_tasks_in_an_older_format_are_refused() -> None:
 
 
 def test_generic_model_that_was_saved_without_its_tag_is_refused() -> None:
-    contents = Recorded(StateSchema(classes={"Tag": Class(ClassKind.RECORD, label="Box")}))
+    contents = Recorded(Schema(classes={"Tag": Class(ClassKind.RECORD, label="Box")}))
     require_tagged(encode(Header("Tag[int]")), contents)
     with pytest.raises(Inconvertible, match='__tag__ = "Box"'):
         require_tagged(encode(Header("Box[int]")), contents)

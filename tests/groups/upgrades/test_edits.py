@@ -11,7 +11,7 @@ from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.primitives.ids import PeerId
 from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.model import Attribute, Container, Reference, StateSchema
+from mosaik.schema.model import Attribute, Container, Reference, Schema
 from mosaik.schema.recorded import read_record, require_well_formed, with_contents
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
@@ -124,8 +124,8 @@ def test_attribute_that_was_any_narrows_only_once_its_default_is_replaced(
 @pytest.mark.parametrize(
     "parts",
     [
-        {"schema": StateSchema({"orders": Attribute((Container("heap"),))})},
-        {"schema": StateSchema({"orders": Attribute((Reference("Missing"),))})},
+        {"schema": Schema({"orders": Attribute((Container("heap"),))})},
+        {"schema": Schema({"orders": Attribute((Reference("Missing"),))})},
         {"defaults": EncodedDefaults({"limit": bytes(3)})},
         {"defaults": EncodedDefaults(fields={"Order": {"cents": b"\xc1"}})},
         {},

@@ -15,7 +15,7 @@ from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.schema import compare, renames
 from mosaik.schema.change import Verdict
 from mosaik.schema.history import History
-from mosaik.schema.model import Attribute, StateSchema
+from mosaik.schema.model import Attribute, Schema
 from mosaik.schema.verdicts import judge
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
@@ -196,7 +196,7 @@ def test_leader_maintains_the_recorded_index_whatever_it_declares() -> None:
 
 
 def test_property_for_which_no_rule_exists_is_refused() -> None:
-    old, new = (StateSchema({"it": Attribute(is_optional=each)}) for each in (False, True))
+    old, new = (Schema({"it": Attribute(is_optional=each)}) for each in (False, True))
     (change,) = compare.compare("Shop", old, new, History(), 1)
     assert judge(change, 1, lambda _tag, _name: "").verdict is Verdict.NEEDS_MARK
 

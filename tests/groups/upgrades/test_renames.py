@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from mosaik import IdempotencyConflict, Unknown
+from mosaik.errors import ConfigError
 from mosaik.state_machine.protocol.state_machine import internals_of, result_codec_of
 from mosaik.state_machine.values.result_codec import UnavailableResult
 from mosaik.testing import MachineHarness
@@ -130,10 +131,14 @@ def test_result_does_not_become_another_class_with_its_fields() -> None:
     assert codec.fallback.decode(encoded) == Unknown("Home", {"city": "Rome"})
 
 
-def test_result_may_have_the_former_name_of_a_stored_class() -> None:
+def test_result_with_the_former_name_of_a_stored_class_needs_another_tag() -> None:
     home = ("class Shop(", "@dataclass\nclass Home:\n    city: str\n\nclass Shop(")
     method = ("    @query", "    @command\n    def home(self) -> Home: return Home('')\n    @query")
-    new = release(SOURCE, *CLASSES, home, method)
     harness: Any = MachineHarness(OLD.Shop)
+    with pytest.raises(ConfigError, match="same name, give that one another tag"):
+        harness.restart(release(SOURCE, *CLASSES, home, method).Shop)
+    new = release(
+        SOURCE, *CLASSES, home, method, ("class Home:", 'class Home:\n    __tag__ = "Home2"')
+    )
     harness.restart(new.Shop)
     assert harness.execute(new.Shop.home()) == new.Home("")

@@ -13,7 +13,7 @@ import msgspec
 
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.model import StateSchema
+from mosaik.schema.model import Schema
 from mosaik.schema.recorded import read_record
 
 __all__ = [
@@ -84,7 +84,7 @@ class Release(NamedTuple):
 def release_of(record: MachineRecord) -> Release:
     """Return the version and the additions that a record puts in force."""
     paths = [path for path, _ in record.schema]
-    schema = read_record(record).schema or StateSchema()
+    schema = read_record(record).schema or Schema()
     parts = (name for cls in schema.classes.values() for name in (*cls.fields, *cls.members))
     stored = {*schema.attributes, *parts}
     found = {

@@ -1,4 +1,4 @@
-"""Checks stored values against a `StateSchema`. Nothing in this package uses a class of the application.
+"""Checks stored values against a `Schema`. Nothing in this package uses a class of the application.
 
 * `stored` parses a cell, and `misfits` finds the parts of a value that a schema does not allow.
 * `difference` finds the values that one schema allows and another does not. `outline` saves it most walks.

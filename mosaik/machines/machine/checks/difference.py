@@ -36,7 +36,7 @@ from mosaik.schema.model import (
     ClassKind,
     EnumValue,
     Field,
-    StateSchema,
+    Schema,
     Type,
     unions_within,
 )
@@ -54,9 +54,7 @@ Head = tuple[int, Cell]
 class Difference:
     """The values of `wide` that `narrow` lacks. Without `wide`, all that it lacks. Threads may share it."""
 
-    def __init__(
-        self, wide: StateSchema | None, narrow: StateSchema, former_tags: Mapping[str, str]
-    ) -> None:
+    def __init__(self, wide: Schema | None, narrow: Schema, former_tags: Mapping[str, str]) -> None:
         self._narrow: Final = Inspector(narrow, former_tags, wide or narrow)
         self._wide: Final = None if wide is None else Inspector(wide, former_tags, wide)
         self._attributes: Final = {
@@ -132,7 +130,7 @@ class Difference:
         return None
 
     def _find(
-        self, stored: Any, path: str, place_in: Callable[[StateSchema], Field | None]
+        self, stored: Any, path: str, place_in: Callable[[Schema], Field | None]
     ) -> Misfit | None:
         narrow, wide = self._narrow, self._wide
         found = narrow.misfits(stored, _type_of(place_in(narrow.schema)), path)

@@ -21,7 +21,7 @@ from mosaik.schema.model import (
     Container,
     EnumValue,
     Reference,
-    StateSchema,
+    Schema,
     Type,
     Variable,
     bound_type,
@@ -74,9 +74,7 @@ Placed = tuple[Hashable, Any, Type, str]
 class Inspector:
     """Checks values against a schema. `labels` is the schema whose names the messages use."""
 
-    def __init__(
-        self, schema: StateSchema, former_tags: Mapping[str, str], labels: StateSchema
-    ) -> None:
+    def __init__(self, schema: Schema, former_tags: Mapping[str, str], labels: Schema) -> None:
         self.schema: Final = schema
         self._former_tags = former_tags
         self._label = labels.label

@@ -7,7 +7,7 @@ from ast import literal_eval
 from collections.abc import Hashable, Iterable
 from typing import Any, Final
 
-from mosaik.schema.model import ClassKind, Constant, EnumValue, StateSchema
+from mosaik.schema.model import ClassKind, Constant, EnumValue, Schema
 
 #: It bounds the memory of an outline to a few KiB.
 _MAX_TOKENS: Final = 128
@@ -19,7 +19,7 @@ class Outliner:
     The header of an enum's member names it, so its value need not be among them.
     """
 
-    def __init__(self, schemas: Iterable[StateSchema]) -> None:
+    def __init__(self, schemas: Iterable[Schema]) -> None:
         self._named: set[Any] | None
         try:
             self._named = {value for each in schemas for value in _named_values(each)}
@@ -37,7 +37,7 @@ class Outliner:
         return tuple(parts)
 
 
-def _named_values(schema: StateSchema) -> Iterable[Any]:
+def _named_values(schema: Schema) -> Iterable[Any]:
     """Raise `ValueError` or `SyntaxError` if they cannot be listed."""
     for cls in schema.classes.values():
         yield from cls.fields

@@ -33,7 +33,7 @@ from mosaik.machines.machine.declarations.annotations import (
     require_supported,
 )
 from mosaik.machines.machine.declarations.backfills import Backfill, BackfillMethod
-from mosaik.machines.machine.declarations.describe import describe
+from mosaik.machines.machine.declarations.describe import Described, Signature, describe
 from mosaik.machines.machine.declarations.listed import Listed
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
@@ -49,10 +49,11 @@ from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults, describe_retirements
 from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
 from mosaik.schema.change import describe_refusals
-from mosaik.schema.model import StateSchema
+from mosaik.schema.model import CallKind, Schema
 from mosaik.schema.recorded import read_record
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.state_machine.values.classes import (
+    remember,
     require_storable,
     require_storable_state,
 )
@@ -139,6 +140,7 @@ class Definition:
         self._bindings = bind_variables(cls, arguments)
         self._name = cls.__name__
         self._version = version
+        self._described: dict[tuple[int, frozenset[str | int]], Described] = {}
         self.commands: Final[dict[type, Handler]] = {}
         self.queries: Final[dict[type, Handler]] = {}
         members = {name: each for base in reversed(bases) for name, each in vars(base).items()}
@@ -351,29 +353,50 @@ class Definition:
     ) -> dict[str, str]:
         return _schema(self.queries.values(), version, untagged)
 
-    @cached_property
-    def state_schema(self) -> StateSchema:
-        """The description on which the members agree."""
-        handlers = (*self.commands.values(), *self.queries.values())
-        types = (self.command_type, *(each.result_type for each in handlers))
-        return describe(self.state, NEVER, types)
+    def described(self, version: int, untagged: frozenset[str | int] = frozenset()) -> Described:
+        """Describe this code without what is marked as added after a version, and without some tags."""
+        if (version, untagged) not in self._described:
+            tables = (
+                (CallKind.COMMAND, self.commands),
+                (CallKind.QUERY, self.queries),
+                (CallKind.TASK, self.task_handlers),
+            )
+            calls = [
+                Signature(each.method.name, kind, each.call_type, each.result_type, untagged)
+                for kind, handlers in tables
+                for each in handlers.values()
+                if each.method.since <= min(version, self._version) < each.method.retired
+            ]
+            described = describe(self.state, version, calls, self.events, self.rejections)
+            remember(self._described, (version, untagged), described)
+        return self._described[version, untagged]
+
+    @property
+    def description(self) -> Schema:
+        """All that this code stores or passes. The members agree on it."""
+        return self.described(NEVER).schema
+
+    @property
+    def tags(self) -> Mapping[Any, str]:
+        """The tag in the `description` of each class that a row, a result or an event can name."""
+        return self.described(NEVER).tags
 
     def drops(self, version: int) -> int:
         """Return the highest `retired_of` that a version deletes. `Retired()` counts as the newest."""
         return UNVERSIONED if version >= self._version else version
 
-    def marked_schema(self, added_by: int, retired_by: int) -> StateSchema:
+    def marked_schema(self, added_by: int, retired_by: int) -> Schema:
         """Return what one version has added according to this code, without what another has retired."""
-        return describe(self.state, added_by).without_retired(self.drops(retired_by))
+        return self.described(added_by).schema.state.without_retired(self.drops(retired_by))
 
     def row_schema(self, record: MachineRecord) -> RowSchema:
         """Return the schema that holds while a record is in force."""
         version, recorded = record.version, read_record(record)
         if recorded.schema is None:
-            stored = describe(self.state, version).without_retired(version)
+            in_force = self.described(version).schema.without_retired(version)
         else:
-            stored = recorded.schema.without_retired()
-        return bind(recorded, version, stored, self.state_schema, self.state.tags)
+            in_force = recorded.schema.without_retired()
+        return bind(recorded, version, in_force, self.description, self.state.tags)
 
     def require_no_later_fields(self) -> None:
         """Raise `ConfigError` if an argument or a retirement is newer than the machine."""

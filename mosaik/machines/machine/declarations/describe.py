@@ -1,18 +1,19 @@
-"""The only step from the classes of a `Machine` to its `StateSchema`. It calls no factory and no default."""
+"""The only step from the classes of a `Machine` to its `Schema`. It calls only factories with a mark."""
 
 # This module inspects arbitrary classes, whose members no type checker knows.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
 
 from collections import Counter, abc, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, Flag
-from itertools import chain
+from itertools import chain, count
 from types import NoneType
 from typing import (
     Annotated,
     Any,
     Final,
     Literal,
+    NamedTuple,
     NotRequired,
     Required,
     TypeVar,
@@ -20,6 +21,8 @@ from typing import (
     get_args,
     get_origin,
 )
+
+from msgspec.structs import replace
 
 from mosaik.encoding.annotations import (
     annotations_within,
@@ -44,7 +47,9 @@ from mosaik.encoding.records import (
 )
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_classes import text_classes_of
-from mosaik.encoding.wire_type import allows_extra, validated_class
+from mosaik.encoding.wire_type import allows_extra, validated_class, without_tags
+from mosaik.errors import Rejected
+from mosaik.machines.machine.declarations.describe_wire import WireDescriber
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.schema.model import (
     ANY,
@@ -52,6 +57,8 @@ from mosaik.schema.model import (
     VARIADIC_TUPLE,
     Alternative,
     Attribute,
+    Call,
+    CallKind,
     Class,
     ClassKind,
     Constant,
@@ -61,14 +68,15 @@ from mosaik.schema.model import (
     Member,
     Options,
     Reference,
-    StateSchema,
+    Schema,
     Type,
     Variable,
     class_tag,
     union_of,
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
-from mosaik.state_machine.values.classes import classes_within, decode_header, home_of, name_of
+from mosaik.state_machine.values.classes import declared_by, decode_header, home_of, name_of
+from mosaik.state_machine.values.copying import rejection_fields
 from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
 
 _STANDARD: Final = frozenset((*ATOMS, *FROZEN_DICTS, *(each.cls for each in STANDARD.values())))
@@ -76,20 +84,51 @@ _STANDARD: Final = frozenset((*ATOMS, *FROZEN_DICTS, *(each.cls for each in STAN
 _ITERABLES: Final = (abc.Collection, abc.Container, abc.Iterable, abc.Reversible)
 
 
-def describe(state: DeclaredState, version: int, call_types: Iterable[Any] = ()) -> StateSchema:
-    """Describe the state without what is marked as added after a version."""
+class Signature(NamedTuple):
+    """The annotations of a command, a query or a task.
+
+    `struct` is the class of its calls, which leave out the `untagged` tags; see `mosaik.schema.calls.tags`.
+    """
+
+    name: str
+    kind: CallKind
+    struct: Any
+    result: Any
+    untagged: frozenset[str | int] = frozenset()
+
+
+class Described(NamedTuple):
+    """A schema, and the tag that it gives each class of this code. A generic model's variants share one."""
+
+    schema: Schema
+    tags: dict[Any, str]
+
+
+def describe(
+    state: DeclaredState,
+    version: int,
+    calls: Iterable[Signature] = (),
+    events: Sequence[Any] = (),
+    rejections: Sequence[Any] = (),
+) -> Described:
+    """Describe a machine without what is marked as added after a version.
+
+    Of several classes with one name, the short tag goes to the stored one, or else to one in the log.
+    So an edit of the calls changes no tag in the rows, and an edit of the queries none in the log.
+    """
     describer = _Describer(state, version)
     names = [name for name, each in state.attributes.items() if since_of(each.of) <= version]
     attributes = {name: describer.attribute(name) for name in names}
-    classes = describer.classes()
-    enums = {cls for of in call_types for _, _, cls in classes_within(of) if issubclass(cls, Enum)}
-    enums -= state.classes.declared.keys()
-    uses = Counter([*map(name_of, enums), *classes])
-    call_enums = {
-        class_tag(name_of(cls), "" if uses[name_of(cls)] == 1 else home_of(cls)): describer.cls(cls)
-        for cls in enums
-    }
-    return StateSchema(attributes, classes, dict(sorted(call_enums.items())))
+    describer.classes()
+    calls = sorted(calls, key=lambda each: each.name)
+    of_rejections = [it.annotation for cls in rejections for it in rejection_fields(cls)]
+    commands = [each for each in calls if each.kind is not CallKind.QUERY]
+    describer.declare([*events, *of_rejections, *(each.result for each in commands)], rejections)
+    described = describer.calls(commands)
+    listed = describer.union(events), describer.union(rejections)
+    described |= describer.calls([each for each in calls if each.kind is CallKind.QUERY])
+    schema = Schema(attributes, describer.classes(), dict(sorted(described.items())), *listed)
+    return Described(schema, describer.declared)
 
 
 def options_of(state: DeclaredState, container: Any) -> Options | None:
@@ -110,17 +149,52 @@ class _Describer:
     def __init__(self, state: DeclaredState, version: int) -> None:
         self._state = state
         self._version = version
+        #: The tags of the classes whose instances name them.
+        self.declared: Final = dict(state.tags)
         #: The classes that the types so far have named, with their tags.
         self._tags: dict[Any, str] = {}
+        self._described: dict[Any, Class] = {}
+        self._wire = WireDescriber(version, self._tag)
         #: The class whose fields are being described.
         self._owner: Any = None
-        models = [*filter(uses_enum_values, state.tags)]
-        inner = (class_in(part) for cls in models for _, part in annotations_within(cls))
-        #: The option of a model also applies to the other kinds of records within it.
-        self._with_enum_values = {
-            *models,
-            *(it for it in inner if is_record(it) and not is_model(it)),
+        self._with_enum_values = _with_enum_values(state.tags)
+
+    def declare(self, types: Iterable[Any], others: Iterable[Any] = ()) -> None:
+        """Give a tag to each class within some types, and to the `others`."""
+        found = [
+            it for it in dict.fromkeys((*declared_by(types), *others)) if it not in self.declared
+        ]
+        uses = Counter(map(name_of, {_generic_of(cls) for cls in (*self.declared, *found)}))
+        self._with_enum_values |= _with_enum_values(found).intersection(found)
+        for cls in found:
+            if (origin := _generic_of(cls)) not in self.declared:
+                self.declared[origin] = self._free_tag(origin, is_unique=uses[name_of(origin)] == 1)
+            self.declared[cls] = self.declared[origin]
+
+    def _free_tag(self, cls: Any, *, is_unique: bool = True) -> str:
+        taken = {*self._tags.values(), *self.declared.values()}
+        short, full = class_tag(name_of(cls), ""), class_tag(name_of(cls), home_of(cls))
+        numbered = (class_tag(name_of(cls), f"{home_of(cls)}#{it}") for it in count(2))
+        return next(it for it in chain([short] * is_unique, [full], numbered) if it not in taken)
+
+    def calls(self, calls: Sequence[Signature]) -> dict[str, Call]:
+        self.declare(each.result for each in calls)
+        self.declare(field.annotation for each in calls for field in bound_fields(each.struct))
+        return {each.name: self._call(each) for each in calls}
+
+    def _call(self, call: Signature) -> Call:
+        fields = sorted(bound_fields(call.struct), key=lambda each: each.stored_name)
+        arguments = {
+            it.stored_name: self.union([it.annotation])
+            for it in fields
+            if it.since <= self._version
         }
+        wire = self._wire.arguments(without_tags(call.struct, call.untagged))
+        return Call(call.kind, arguments, self.union([call.result]), wire)
+
+    def union(self, types: Iterable[Any]) -> Type:
+        self._owner = None
+        return union_of(chain(*map(self._type, types)))
 
     def attribute(self, name: str) -> Attribute:
         attribute, index = self._state.attributes[name], self._state.indexes.get(name)
@@ -134,16 +208,22 @@ class _Describer:
         )
 
     def classes(self) -> dict[str, Class]:
-        described: dict[Any, Class] = {}
+        """Describe the classes that were named so far, and those within them."""
+        described = self._described
         while pending := [cls for cls in self._tags if cls not in described]:
             described.update({cls: self.cls(cls) for cls in pending})
-        return {self._tags[cls]: described[cls] for cls in sorted(described, key=self._tag)}
+        by_tag = {self._tags[cls]: described[cls] for cls in sorted(described, key=self._tag)}
+        forms = self._wire.forms
+        return {tag: replace(it, wire=tuple(forms.get(tag, ()))) for tag, it in by_tag.items()}
 
     def cls(self, cls: Any) -> Class:
         kind, self._owner = _kind_of(cls), cls
         has_fields = kind in (ClassKind.RECORD, ClassKind.TYPED_DICT)
-        fields = sorted(bound_fields(cls), key=lambda it: it.stored_name) if has_fields else []
-        tags = self._state.tags
+        fields = bound_fields(cls) if has_fields else []
+        if kind is ClassKind.REJECTION:
+            fields = rejection_fields(cls)
+        fields = sorted(fields, key=lambda it: it.stored_name)
+        tags = self._state.tags if cls in self._state.tags else self.declared
         return Class(
             kind,
             label="" if cls.__name__ == name_of(cls) else cls.__name__,
@@ -176,12 +256,9 @@ class _Describer:
                 yield renamed.get(name, name), Member(value, name if name in renamed else "")
 
     def _tag(self, cls: Any) -> str:
-        if cls not in self._tags:
-            tag = self._state.tags.get(cls, name_of(cls))
-            taken = (*self._tags.values(), *self._state.tags.values())
-            if cls not in self._state.tags and tag in taken:  # a `TypedDict`, which no row names
-                tag = class_tag(tag, home_of(cls))
-            self._tags[cls] = tag
+        if (cls := _generic_of(cls)) not in self._tags:
+            # No value names a `TypedDict`, or a class that only calls can encode.
+            self._tags[cls] = self.declared.get(cls) or self._free_tag(cls)
         return self._tags[cls]
 
     def _type(self, of: Any, aliases: tuple[Any, ...] = ()) -> Type:
@@ -231,7 +308,7 @@ class _Describer:
                 yield from self._instances(each, arguments)
         elif cls in _STANDARD:
             yield name
-        elif cls in self._state.tags or _kind_of(cls) is ClassKind.TYPED_DICT:
+        elif cls in self.declared or _kind_of(cls) is ClassKind.TYPED_DICT:
             if cls in self._with_enum_values:
                 arguments = [union_of((*each, *self._values_of(each))) for each in arguments]
             yield Reference(self._tag(cls), _padded(arguments, len(_variables_of(cls))))
@@ -256,6 +333,18 @@ class _Describer:
         return [EnumValue(tag) for tag in enums if Reference(tag) in of]
 
 
+def _with_enum_values(classes: Iterable[Any]) -> set[Any]:
+    """Return the models with ``use_enum_values``, and the other kinds of records within those."""
+    models = [*filter(uses_enum_values, classes)]
+    inner = (class_in(part) for cls in models for _, part in annotations_within(cls))
+    return {*models, *(it for it in inner if is_record(it) and not is_model(it))}
+
+
+def _generic_of(cls: Any) -> Any:
+    """Return `Box` for the model `Box[int]`, and any other class itself."""
+    return (is_model(cls) and cls.__pydantic_generic_metadata__["origin"]) or cls
+
+
 def _has_room(cls: Any) -> bool:
     if cls.__dictoffset__:
         return True
@@ -268,6 +357,8 @@ def _has_room(cls: Any) -> bool:
 def _kind_of(cls: Any) -> ClassKind:
     if cls in CONVERTERS:
         return ClassKind.OPAQUE
+    if issubclass(cls, Rejected):
+        return ClassKind.REJECTION
     if issubclass(cls, Enum):
         return ClassKind.FLAG if issubclass(cls, Flag) else ClassKind.ENUM
     if not is_record(cls):

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from mosaik.encoding.records import RecordField, fields_of, private_fields_of
 from mosaik.schema.contents import EncodedDefaults, Recorded
 from mosaik.schema.history import History
-from mosaik.schema.model import ClassKind, StateSchema
+from mosaik.schema.model import ClassKind, Schema
 from mosaik.schema.renames import find_renames, renamed_history, renamed_keys, renamed_schema
 
 
@@ -47,15 +47,17 @@ class RowSchema(NamedTuple):
         code: What this code declares, including what it retires.
         tags: The tag of each class of this code.
         recorded_tags: What the record calls the classes that this code has renamed.
+        in_force: The whole description, with the calls and their classes. `stored` is its state.
     """
 
     version: int
-    stored: StateSchema
-    code: StateSchema
+    stored: Schema
+    code: Schema
     tags: Mapping[Any, str]
     recorded_tags: Mapping[str, str]
     history: History
     defaults: EncodedDefaults
+    in_force: Schema
 
     def fields(self) -> Iterator[StoredField]:
         """Yield the fields of this code that a row may have or lack."""
@@ -65,7 +67,7 @@ class RowSchema(NamedTuple):
                 for field in (*fields_of(cls), *private_fields_of(cls)):
                     yield StoredField(cls, tag, field, field.stored_name in known)
 
-    def with_marks(self, version: int, stored: StateSchema) -> "RowSchema":
+    def with_marks(self, version: int, stored: Schema) -> "RowSchema":
         """Return the schema for a step of a migration, which may store what this code has by then."""
         return self._replace(version=version, stored=stored, recorded_tags={})
 
@@ -73,18 +75,20 @@ class RowSchema(NamedTuple):
 def bind(
     recorded: Recorded,
     version: int,
-    stored: StateSchema,
-    code: StateSchema,
+    in_force: Schema,
+    code: Schema,
     tags: Mapping[Any, str],
 ) -> RowSchema:
-    """Return the contents of a record, under which the rows hold `stored`, in the terms of this code."""
-    renames = find_renames(stored, code, recorded.history)
+    """Return the contents of a record, which puts a description `in_force`, in the terms of this code."""
+    renames = find_renames(in_force, code, recorded.history)
+    in_force, code = renamed_schema(in_force, renames), code.state
     return RowSchema(
         version,
-        renamed_schema(stored, renames),
+        in_force.state,
         code,
         {cls: tag for cls, tag in tags.items() if tag in code.classes},
         {new: old for old, new in renames.items()},
         renamed_history(recorded.history, renames),
         replace(recorded.defaults, fields=renamed_keys(recorded.defaults.fields, renames)),
+        in_force,
     )

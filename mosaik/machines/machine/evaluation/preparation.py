@@ -177,7 +177,7 @@ class Preparation:
     def _migrating(self, retired_by: int, drops: int) -> Workspace:
         definition, record, schema = self._definition, self._record, self._old.schema
         # A group's first migration may run under the record of another member's code.
-        is_own = read_record(record).schema in (None, definition.state_schema)
+        is_own = read_record(record).schema in (None, definition.description)
         is_foreign = record.version == self._old.record.version and not is_own
         if not is_foreign:
             marked = definition.marked_schema(record.version, retired_by)

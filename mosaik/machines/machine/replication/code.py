@@ -68,7 +68,7 @@ class RowsCode(MachineCode):
 
     def record(self, version: int) -> MachineRecord:
         # The code of an earlier version may have narrower types, which this code does not know.
-        schema = self._definition.state_schema if version == self.version else None
+        schema = self._definition.description if version == self.version else None
         return with_contents(super().record(version), Recorded(schema))
 
     def _tagged_like(self, previous: MachineRecord, version: int) -> MachineRecord:
@@ -141,10 +141,10 @@ class RowsCode(MachineCode):
         return sorted(dict.fromkeys(changes), key=lambda each: [*Verdict].index(each.verdict))
 
     def _compare_state(self, record: MachineRecord) -> list[SchemaChange]:
-        state, own, version = self._definition.state, self._definition.state_schema, record.version
+        state, own, version = self._definition.state, self._definition.description, record.version
         schema, recorded = self._definition.row_schema(record), read_record(record)
-        old = schema.stored if recorded.schema is None else recorded.schema.without_retired()
-        flaw = partial(default_flaw, state, schema)
+        old = schema.in_force if recorded.schema is None else recorded.schema.without_retired()
+        flaw = partial(default_flaw, self._definition)
         differences = compare(self._name, old, own, recorded.history, version)
         changes = [judge(each, version, flaw) for each in differences]
         return [*changes, *edited_defaults(state, schema)]

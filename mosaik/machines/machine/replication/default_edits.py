@@ -4,7 +4,9 @@ import reprlib
 from collections.abc import Iterator
 from typing import Any
 
-from mosaik.encoding.records import RecordField, fields_of
+from mosaik.encoding.records import RecordField, fields_of, private_fields_of
+from mosaik.errors import Rejected
+from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.recorded_defaults import (
@@ -15,18 +17,23 @@ from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.state_machine.values.classes import Classes
-from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.copying import copy_value, rejection_fields
 
 
-def default_flaw(state: DeclaredState, schema: RowSchema, tag: str, name: str) -> str:
-    """Say why the default of a new field cannot stand for the stored values, or return ""."""
-    each = next(it for it in schema.fields() if (it.tag, it.field.stored_name) == (tag, name))
-    if not each.field.has_default:
+def default_flaw(definition: Definition, tag: str, name: str) -> str:
+    """Say why the default of a new field cannot stand for the earlier values, or return ""."""
+    cls = next(cls for cls, each in definition.tags.items() if each == tag)
+    public = rejection_fields(cls) if issubclass(cls, Rejected) else fields_of(cls)
+    field = next(it for it in (*public, *private_fields_of(cls)) if it.stored_name == name)
+    if not field.has_default:
         return "it has no default"
-    if not _is_fixed(each.field):
+    if not _is_fixed(field):
         return "its default varies"
-    is_private = all(it.name != each.field.name for it in fields_of(each.cls))
-    is_saved = is_private or _encode(state.classes_for(None), each.field.fixed_default())
+    classes = definition.state.classes_for(None)
+    if cls not in definition.state.tags:
+        classes.declare(definition.tags)
+    is_private = all(it.name != field.name for it in public)
+    is_saved = is_private or _encode(classes, field.fixed_default())
     return "" if is_saved else "its default cannot be saved"
 
 

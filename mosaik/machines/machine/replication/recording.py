@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-A record has a *structure*, which is the calls and the `StateSchema`, and the defaults of what rows and calls
+A record has a *structure*, which is the calls and the `Schema`, and the defaults of what rows and calls
 may leave out. The two change at different times:
 
 * The structure comes from the code, once every member has the same: `successor`.
@@ -41,7 +41,7 @@ from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
 from mosaik.schema.calls.retired import deleted_items, recorded_calls
 from mosaik.schema.calls.tree import Pairs, tree_of
 from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.model import StateSchema
+from mosaik.schema.model import Schema
 from mosaik.schema.recorded import read_record, structure_of, with_contents, with_defaults
 from mosaik.schema.renames import renamed_keys
 
@@ -86,7 +86,7 @@ def successor(
         dict(structure.schema),
         earlier,
     )
-    history = old.history.after(old.stored, new.stored)
+    history = old.history.after(old.in_force, new.in_force)
     contents = replace(
         read_record(structure),
         defaults=replace(encoded, arguments=arguments),
@@ -141,7 +141,7 @@ def _without_unused(
     return schema._replace(defaults=replace(_selected(defaults, parts), arguments=used))
 
 
-def _of_other_releases(old: RowSchema, new: StateSchema) -> EncodedDefaults:
+def _of_other_releases(old: RowSchema, new: Schema) -> EncodedDefaults:
     """Return the defaults that stay pending, because they are of a later version or of other code."""
     defaults = old.defaults
     parts = {("", name) for name in defaults.attributes}
@@ -150,7 +150,7 @@ def _of_other_releases(old: RowSchema, new: StateSchema) -> EncodedDefaults:
     return _selected(defaults, parts - _parts_of(old.stored) - _parts_of(new) - retired)
 
 
-def _parts_of(schema: StateSchema) -> set[tuple[str, str]]:
+def _parts_of(schema: Schema) -> set[tuple[str, str]]:
     """Return the tag and the name of all that can have a default. An attribute has no tag."""
     fields = {
         (tag, it) for tag, cls in schema.classes.items() for it in (*cls.fields, *cls.private)

@@ -131,7 +131,7 @@ def describe_lost_mark(definition: Definition, record: MachineRecord, stored: It
         for each in schema.fields()
         if each.field.retired < NEVER
     }
-    for tag in recorded.without_retired().classes:
+    for tag in recorded.state.without_retired().classes:
         for name, field in recorded.classes[tag].fields.items():
             if field.retired and (tag, name) not in marked:
                 return (

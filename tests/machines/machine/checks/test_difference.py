@@ -42,7 +42,7 @@ def runner(of: Any) -> Any:
 
 
 def misfit(wide: Any, narrow: Any, value: Any) -> str:
-    before, after = (runner(each).definition.state_schema for each in (wide, narrow))
+    before, after = (runner(each).definition.description.state for each in (wide, narrow))
     rows = runner(wide).rows_with({"x": value})
     found = Difference(before, after, {}).find_in_rows("x", rows, lambda: None)
     return found[0].text if found else ""

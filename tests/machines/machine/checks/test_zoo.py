@@ -16,7 +16,7 @@ def test_values_of_every_kind_fit_their_schema_and_outlast_a_restart() -> None:
     harness: Any = MachineHarness(machine)
     harness.execute(machine.use())
     runner = harness.machine._mosaik_runner
-    schema = runner.definition.state_schema
+    schema = runner.definition.description.state
     outside = Difference(None, schema, {})
     misfits = (outside.find_in_rows(name, runner.rows, lambda: None) for name in schema.attributes)
     assert [each for each in misfits if each is not None] == []
