@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import asdict
 
 from mosaik.schema.calls.names import describe_call
+from mosaik.schema.conversions import converted_places, convertible
 from mosaik.schema.history import History
 from mosaik.schema.model import (
     NAMED,
@@ -42,7 +43,7 @@ from mosaik.schema.model import (
 )
 from mosaik.schema.node import Node
 from mosaik.schema.renames import find_renames, renamed_history, renamed_schema
-from mosaik.schema.subtyping import matching_places, uncovered
+from mosaik.schema.subtyping import uncovered
 
 _KEYED: Final = ("dict", "Table", "Mapping", "MutableMapping", "set", "Set", "MutableSet")
 _SETS: Final = ("set", "frozenset", "Set", "MutableSet")
@@ -68,6 +69,7 @@ class Kind(Enum):
     PRIVATE_REPLACED = auto()
     WIDENED = auto()
     NARROWED = auto()
+    CONVERTED = auto()
     RETYPED = auto()
     CLASS_REPLACED = auto()
     ENUM_VALUES = auto()
@@ -221,12 +223,18 @@ class _Comparison:
 
     def _type(self, path: str, old: Type, new: Type, roles: Role = Role.STORED) -> Iterator[Change]:
         roles = Role.STORED if Role.STORED in roles else NAMED
-        for place, before, after in matching_places(old, new, path) if old != new else ():
+        for place, before, after in converted_places(old, new, path) if old != new else ():
             subject = f"the type of {place}"
             lost = uncovered(before, after)
             fresh = [each for each in after if self._is_new(tag_of(each), roles)]
             # `Any` cannot have held a class that was not declared.
             gained = [each for each in after if uncovered((each,), before) or each in fresh]
+            if sources := convertible(lost, after, self._new):
+                targets = [each for each in after if convertible(sources, (each,), self._new)]
+                named = (each for each in targets if not isinstance(each, EnumValue))
+                yield Change(Kind.CONVERTED, subject, spell(sources), spell(named))
+                lost = [each for each in lost if each not in sources]
+                gained = [each for each in gained if each not in targets]
             if self._changes_enum_values(before, after):
                 yield Change(Kind.ENUM_VALUES, subject)
             elif lost and gained:

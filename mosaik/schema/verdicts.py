@@ -45,6 +45,12 @@ _RULES: Final = {
         Verdict.NARROWING, "{subject} was removed", "No stored value may need it"
     ),
     Kind.NARROWED: _Rule(Verdict.NARROWING, _CHANGED, "The stored values must allow that"),
+    Kind.CONVERTED: _Rule(
+        Verdict.NARROWING,
+        _CHANGED,
+        "The stored values must allow that. Commands wait while they are converted",
+        ends_rollback=True,
+    ),
     Kind.ATTRIBUTE_REMOVED: _Rule(
         Verdict.NARROWING,
         "{subject} was removed",

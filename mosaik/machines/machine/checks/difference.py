@@ -52,10 +52,21 @@ Head = tuple[int, Cell]
 
 
 class Difference:
-    """The values of `wide` that `narrow` lacks. Without `wide`, all that it lacks. Threads may share it."""
+    """The values of `wide` that `narrow` lacks. Without `wide`, all that it lacks. Threads may share it.
 
-    def __init__(self, wide: Schema | None, narrow: Schema, former_tags: Mapping[str, str]) -> None:
-        self._narrow: Final = Inspector(narrow, former_tags, wide or narrow)
+    Unless it `is_exact`, a value of `wide` fits if it can be converted; see `mosaik.schema.conversions`.
+    """
+
+    def __init__(
+        self,
+        wide: Schema | None,
+        narrow: Schema,
+        former_tags: Mapping[str, str],
+        *,
+        is_exact: bool = False,
+    ) -> None:
+        converts = wide is not None and not is_exact
+        self._narrow: Final = Inspector(narrow, former_tags, wide or narrow, converts=converts)
         self._wide: Final = None if wide is None else Inspector(wide, former_tags, wide)
         self._attributes: Final = {
             name

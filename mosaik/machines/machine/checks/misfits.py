@@ -12,8 +12,10 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.machines.machine.checks.stored import Stored
+from mosaik.schema.conversions import is_table, is_text_enum
 from mosaik.schema.model import (
     ANY,
+    DICT_KINDS,
     Alternative,
     Class,
     ClassKind,
@@ -26,6 +28,7 @@ from mosaik.schema.model import (
     Variable,
     bound_type,
     class_tag,
+    tag_of,
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS, steps_of
 from mosaik.state_machine.values.classes import Header
@@ -72,9 +75,20 @@ Placed = tuple[Hashable, Any, Type, str]
 
 
 class Inspector:
-    """Checks values against a schema. `labels` is the schema whose names the messages use."""
+    """Checks values against a schema. `labels` is the schema whose names the messages use.
 
-    def __init__(self, schema: Schema, former_tags: Mapping[str, str], labels: Schema) -> None:
+    With `converts`, a value also fits if it can be converted; see `mosaik.schema.conversions`.
+    """
+
+    def __init__(
+        self,
+        schema: Schema,
+        former_tags: Mapping[str, str],
+        labels: Schema,
+        *,
+        converts: bool = False,
+    ) -> None:
+        self._converts = converts
         self.schema: Final = schema
         self._former_tags = former_tags
         self._label = labels.label
@@ -102,6 +116,8 @@ class Inspector:
             if value is ... or (is_atom and kind in of):
                 continue
             matching = [each for each in of if self._allows(each, value, kind, tag)]
+            if not matching and self._converts:
+                matching = [each for each in of if self._can_become(each, value, kind)]
             if not matching:
                 text = f"{kind or self._label(tag)} in {path}"
                 found[position] = Misfit(text, self._is_promotion(of, kind, tag))
@@ -148,6 +164,13 @@ class Inspector:
             return not tag and _has_value(cls, None if isinstance(value, Stored) else value)
         is_dict = cls.kind is ClassKind.TYPED_DICT
         return kind in CONTAINERS["dict"] if is_dict else each.name == tag
+
+    def _can_become(self, each: Alternative, value: Any, kind: str) -> bool:
+        if kind != "str" or not is_text_enum(self.schema, each):
+            return kind in DICT_KINDS and is_table(each)
+        members = self._class(tag_of(each)).members
+        names = [each.value] if isinstance(each, Constant) else members
+        return any(members[name].value == repr(value) for name in names)
 
     def _class(self, tag: str) -> Class:
         return self.schema.classes.get(tag) or Class(ClassKind.OPAQUE)

@@ -7,7 +7,8 @@ from ast import literal_eval
 from collections.abc import Hashable, Iterable
 from typing import Any, Final
 
-from mosaik.schema.model import ClassKind, Constant, EnumValue, Schema
+from mosaik.schema.conversions import is_text_enum
+from mosaik.schema.model import ClassKind, Constant, EnumValue, Schema, tag_of
 
 #: It bounds the memory of an outline to a few KiB.
 _MAX_TOKENS: Final = 128
@@ -16,7 +17,8 @@ _MAX_TOKENS: Final = 128
 class Outliner:
     """Knows the values that some schemas name: those of literals, and the keys that stand for fields.
 
-    The header of an enum's member names it, so its value need not be among them.
+    The header of an enum's member names it, so its value need not be among them, unless a text with
+    that value may be converted to it.
     """
 
     def __init__(self, schemas: Iterable[Schema]) -> None:
@@ -44,8 +46,8 @@ def _named_values(schema: Schema) -> Iterable[Any]:
     for each in schema.reachable(it.type for it in schema.attributes.values()):
         if isinstance(each, Constant) and isinstance(each.of, str):
             yield literal_eval(each.value)
-        elif isinstance(each, EnumValue):
-            cls = schema.classes[each.name]
+        elif isinstance(each, EnumValue) or is_text_enum(schema, each):
+            cls = schema.classes[tag_of(each)]
             if cls.kind is ClassKind.FLAG:
                 raise ValueError("any combination of flags is a value")
             yield from (literal_eval(member.value) for member in cls.members.values())

@@ -24,7 +24,7 @@ class SchemaGuard:
         self._attributes: Final = state.attributes
         self._schema: Final = schema
         former = schema.history.former_tags
-        self._added: Final = Difference(schema.code, schema.stored, former)
+        self._added: Final = Difference(schema.code, schema.stored, former, is_exact=True)
         self._removed: Final = Difference(schema.stored, schema.code, former)
 
     def reader(self, name: str, head: Head, access: Access) -> Callable[[Row | None], None] | None:

@@ -120,6 +120,8 @@ class Preparation:
         self._keep_only(self._final.indexes)
         state, check = self._definition.state, self._budget.check
         transition = Transition(state, self._old.schema, self._defaults, rows, self._add, check)
+        if migrates:
+            transition.convert(self._schema)
         self._run_hooks(transition)
         self._keep_only(self._indexes)
         planning.require_no_backfill_of_retired(self._definition, rows, old, record)

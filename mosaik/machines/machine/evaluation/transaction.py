@@ -53,6 +53,7 @@ from mosaik.machines.machine.rows.store import (
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, requested_changes
 from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_query
 from mosaik.machines.machine.views.checked import CheckedElements
+from mosaik.machines.machine.views.converted import ConvertedElements, UnsortedTableView
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.machine.views.view import ContainerView, elements_of, view_of
 from mosaik.schema.change import describe_refusals
@@ -213,6 +214,11 @@ class Transaction:
             require_fit := workspace.read_guard.reader(name, head, access)
         ):
             require_fit(None)
+        conversion = workspace.conversion
+        if conversion is not None and name not in conversion.names:
+            conversion = None
+        if conversion is not None and kind == VALUE:
+            cell = conversion.to_code.head(name, cell, access)
         if name in workspace.unshared:
             value = workspace.with_own_factory(name, access.decode(cell, where, False))
         elif kind == VALUE:
@@ -222,25 +228,34 @@ class Transaction:
         if kind == VALUE:
             self._loaded[name] = cell
             return value
-        if require_fit is None:
+        elements: Elements
+        if conversion is not None:
+            elements = ConvertedElements(access, where, value, access.rows.collections[name], name)
+            elements.require_fit = require_fit or (lambda _: None)
+            conversion.connect(elements, name)
+        elif require_fit is None:
             elements = Elements(access, where, value, access.rows.collections[name], name)
         else:
             elements = CheckedElements(access, where, value, access.rows.collections[name], name)
             elements.require_fit = require_fit
         elements.key_type = self._workspace.key_types.get(attribute.label)
         self._opened.append(elements)
-        return view_of(VIEWS[value.__class__], elements)
+        is_unsorted = conversion is not None and kind == INDEXED and name in conversion.tables
+        return view_of(UnsortedTableView if is_unsorted else VIEWS[value.__class__], elements)
 
     def _split(self, attribute: Attribute, value: Any) -> Any:
         """Return a view of new rows for a container that gets a row per element, or else the value."""
         cls = value.__class__
         if cls not in VIEWS or not attribute.has_rows(cls) or getattr(value, "__dict__", None):
             return value
-        rows = Collection(is_indexed=VIEWS[cls].is_indexed)
-        elements = Elements(self.access, attribute.where, emptied(value), rows, None)
+        view_class, empty = VIEWS[cls], emptied(value)
+        if (conversion := self._workspace.conversion) and attribute.label in conversion.unsorted:
+            view_class, empty = UnsortedTableView, {}
+        rows = Collection(is_indexed=view_class.is_indexed)
+        elements = Elements(self.access, attribute.where, empty, rows, None)
         elements.key_type = self._workspace.key_types.get(attribute.label)
         self._opened.append(elements)
-        view: Any = view_of(VIEWS[cls], elements)
+        view: Any = view_of(view_class, elements)
         elements.is_writable = True
         if cls is deque:
             view.extend(value)
@@ -275,6 +290,8 @@ class Transaction:
         if moves:
             changes.insert(0, (MOVE, moves))
         if (guard := self._workspace.write_guard) is not None:
+            if (conversion := self._workspace.conversion) is not None:
+                changes = [*conversion.as_stored(changes, access)]
             guard.require_storable(changes, access)
             marks = (self._workspace.marks.get(name, ()) for name in self._values)
             changes += set_marks(access.rows, chain.from_iterable(marks))

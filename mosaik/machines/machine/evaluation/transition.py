@@ -8,6 +8,7 @@ together. It changes how values are stored, and never a value:
 1. A default that the next record does not carry over is written out wherever the rows leave it out.
 2. Retired attributes and fields are deleted.
 3. A dict or deque gets the options that its attribute now declares.
+4. A text or a dict is converted where its type has become a `StrEnum` or a `Table`, also before `migrate`.
 
 If a stored value is wider than the next schema, it raises `RowDoesNotFit`, and nothing takes effect.
 
@@ -15,8 +16,8 @@ Commands wait meanwhile, so large attributes are left to a `RowCheck` before, an
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Set
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from contextlib import closing, suppress
 from copy import copy
 from typing import Any
 
@@ -27,6 +28,7 @@ from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.conversion import Converter
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.row_names import describe_row, misfit_error
 from mosaik.machines.machine.evaluation.stale_rows import (
@@ -37,10 +39,13 @@ from mosaik.machines.machine.evaluation.stale_rows import (
 )
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.evaluation.workspace import Workspace, emptied
-from mosaik.machines.machine.rows.collection import Cell, join_key, split_key
-from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, VALUE, Change, Rows
+from mosaik.machines.machine.rows.collection import Cell, Row, join_key, split_key
+from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, SORTED, VALUE, Change, Rows
+from mosaik.machines.machine.sweeps.planning import end_index_sweeps
 from mosaik.machines.machine.views.access import Access
 from mosaik.schema.change import RowDoesNotFit
+from mosaik.schema.conversions import converted_attributes, new_tables
+from mosaik.state_machine.values.table import Table
 
 
 class Transition:
@@ -71,16 +76,73 @@ class Transition:
             self._write_default(name)
         self._convert_containers(new)
         self._drop_attributes(drops)
-        done, to_sweep = row_check.finish(self._rows, self._check) if row_check else ((), [])
+        converted = self.convert(new)
+        done, to_sweep = (
+            row_check.finish(self._rows, self._check) if row_check else (set[str](), [])
+        )
+        done -= converted  # That check has let pass what should have been converted.
         # A value is rewritten through this code's classes, so it must fit those first.
         readable = Difference(old.stored, new.code, former)
         stale = self._stale_headers(drops, unrecorded_fields(new))
         self._rewrite(self._state.attributes.keys() - done, stale, readable)
-        difference = Difference(old.stored, new.stored, former)
+        difference = Difference(old.stored, new.stored, former, is_exact=True)
         for name in new.stored.attributes:
             if name not in done:
                 self._require_fit(name, difference)
         return to_sweep
+
+    def convert(self, new: RowSchema) -> set[str]:
+        """Convert each value that then fits the next schema, and name the attributes concerned."""
+        old = self._old
+        names = converted_attributes(old.stored, new.stored)
+        converter = Converter(new.stored, new.tags)
+        readable = Difference(old.stored, new.code, new.history.former_tags)
+        for name in sorted(names):
+            if name in self._defaults.attributes:
+                self._write_default(name)
+            if name in self._rows.heads:
+                access = self._access()
+                changes = list(self._converted(name, converter, readable, access))
+                self._add(changes + intern_headers(self._rows, access.headers))
+        for name in sorted(new_tables(old.stored, new.stored) & self._rows.heads.keys()):
+            if readable.find_in_rows(name, self._rows, self._check) is None:
+                self._sort(name)
+        return names
+
+    def _converted(
+        self, name: str, converter: Converter, readable: Difference, access: Access
+    ) -> Iterator[Change]:
+        head = kind, cell = self._rows.heads[name]
+        cells: Iterable[tuple[Change, Row | None]] = [((DEFINE, name, kind, cell), None)]
+        if kind != VALUE:
+            rows = self._rows.collections[name].after(None)
+            cells = (((PUT, name, place, key, it), (key, it)) for place, key, it in rows)
+        for change, row in cells:
+            self._check()
+            if readable.find(name, head, row, access.header) is None:
+                with suppress(CodecError):  # The check of the rows names one that is left.
+                    if (converted := converter.change(change, kind, access)) != change:
+                        yield converted
+
+    def _sort(self, name: str) -> None:
+        """Give a dict the rows of a table, if each key has a place of its own there."""
+        if self._rows.heads[name][0] == SORTED:
+            return
+        with closing(Transaction(self._workspace, self._access())) as transaction:
+            if not isinstance(stored := transaction.get(name), Mapping):
+                return
+            mapping: Any = stored
+            try:
+                transaction.set(name, Table(mapping.items()))
+            except TypeError:
+                return
+            if len(transaction.get(name)) < len(mapping):
+                return
+            changes = transaction.changes()
+        # An unfinished index knows its records by their places, so it is built again.
+        indexes = self._workspace.indexes.items()
+        others = {each: it for each, it in indexes if it.definition.source != name}
+        self._add(changes + end_index_sweeps(self._rows, others))
 
     def retire(self, workspace: Workspace, version: int) -> None:
         """Delete what a version retires, before the migration to a later one. It wrote with `workspace`."""
@@ -197,7 +259,7 @@ def edited_containers(schema: RowSchema) -> set[str]:
 
 def replaced_defaults(schema: RowSchema, defaults: Defaults) -> set[str]:
     """Name the attributes whose recorded default the next record cannot carry over."""
-    edited = edited_containers(schema)
+    edited = edited_containers(schema) | converted_attributes(schema.stored, schema.code)
     return {name for name in schema.defaults.attributes if name in edited or name in defaults.unfit}
 
 

@@ -11,6 +11,7 @@ from mosaik.machines.machine.cells import (
 from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.evaluation.conversion import PendingConversion
 from mosaik.machines.machine.evaluation.guard import SchemaGuard, require_not_omitted, unreadable
 from mosaik.machines.machine.evaluation.pending_defaults import marks_by_attribute
 from mosaik.machines.machine.indexes.recorded import undeclared_indexes
@@ -59,6 +60,7 @@ class Workspace:
         indexes: Those to maintain. The code cannot read the `redefined` ones.
         kept: The attributes that keep their rows even if they have their default.
         read_guard: Set with `checks_reads`, if the code differs from the schema. So is `write_guard`.
+        conversion: Set with `checks_reads`, if the code has types to which stored values are converted.
         marks: The result of `marks_by_attribute`.
         contradicted: Set with `checks_reads`: the refusals of `Defaults.contradicted`, by attribute and mark.
     """
@@ -75,6 +77,10 @@ class Workspace:
         is_migrating: bool = False,
     ) -> None:
         defaults = defaults.without_unfit() if checks_reads else defaults
+        conversion = PendingConversion(state, schema) if schema and checks_reads else None
+        self.conversion: Final = conversion if conversion and conversion.names else None
+        if self.conversion is not None:
+            defaults = self.conversion.with_converted(defaults)
         self.redefined: Final = undeclared_indexes(state, schema) if schema else {}
         self.indexes: Final = state.indexes | self.redefined
         tables = {name: Attribute(it.where, Table, {}) for name, it in self.redefined.items()}

@@ -29,7 +29,9 @@ def new_backfill(
         )
     source = definition.backfill_sources[name]
     rows, end = transaction.get(source), None
-    if issubclass(rows.__class__, Table):
+    if issubclass(
+        type(rows), Table
+    ):  # A view may stand for one, and still have the rows of a dict.
         end = table_place_of(next(reversed(rows))) if rows else b""
     return Sweep(SweepKind.BACKFILL, name, source, len(rows), end=end, then=then)
 

@@ -22,6 +22,7 @@ from mosaik.machines.machine.sweeps.store import (
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.change import RowDoesNotFit
+from mosaik.schema.conversions import new_tables
 from mosaik.schema.recorded import read_record, structure_of
 
 
@@ -79,14 +80,20 @@ def awaited_sweep(
     """Return a sweep that must end before one record replaces another, a stopped one if there is any.
 
     A migration must not see half of a backfill, and a backfill may still need the values that a record
-    retires. Any record could declare a field again whose values are only half deleted.
+    retires. One over a dict cannot go on over a table. Any record could declare a field again whose
+    values are only half deleted.
     """
     if not count_sweeps(rows) or structure_of(old) == structure_of(new):
         return None
     kinds = {SweepKind.DELETION}
     if new.version > old.version or _retired_part(definition, old, new):
         kinds.add(SweepKind.BACKFILL)
-    awaited = (sweep for _, sweep in sweeps_in(rows) if sweep.kind in kinds)
+    tables = new_tables(definition.row_schema(old).stored, definition.row_schema(new).stored)
+    awaited = (
+        sweep
+        for _, sweep in sweeps_in(rows)
+        if sweep.kind in kinds or (sweep.kind is SweepKind.BACKFILL and sweep.source in tables)
+    )
     return max(awaited, key=lambda sweep: bool(sweep.fault), default=None)
 
 

@@ -1,0 +1,96 @@
+"""The changes of a type that need no `migrate`, because each value has an equal one of the new type.
+
+A text becomes the member of a `StrEnum` that has it as its value, and a dict becomes a `Table`.
+"""
+
+from collections.abc import Iterator
+
+from mosaik.schema.model import (
+    ANY,
+    DICT_KINDS,
+    Alternative,
+    ClassKind,
+    Constant,
+    Container,
+    Schema,
+    Type,
+    tag_of,
+)
+from mosaik.schema.subtyping import matching_places, uncovered
+
+
+def is_text(each: Alternative) -> bool:
+    """Return True for `str`, and for a `Literal` of it."""
+    return each == "str" or (isinstance(each, Constant) and each.of == "str")
+
+
+def is_text_enum(schema: Schema, each: Alternative) -> bool:
+    """Return True if an alternative names an enum whose members are texts."""
+    cls = schema.classes.get(tag_of(each))
+    return cls is not None and cls.kind is ClassKind.ENUM and cls.scalar == "str"
+
+
+def is_dict(each: Alternative) -> bool:
+    """Return True for `dict` and its standard subclasses."""
+    return isinstance(each, Container) and each.name in DICT_KINDS
+
+
+def is_table(each: Alternative) -> bool:
+    """Return True for a `Table`."""
+    return isinstance(each, Container) and each.name == "Table"
+
+
+def convertible(lost: list[Alternative], after: Type, new: Schema) -> list[Alternative]:
+    """Return those alternatives that a type has lost whose values can become values of the type `after`."""
+    has_enum = any(is_text_enum(new, each) for each in after)
+    has_table = any(map(is_table, after))
+    return [it for it in lost if (has_enum and is_text(it)) or (has_table and is_dict(it))]
+
+
+def converted_places(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
+    """Do `matching_places`, and go on into the arguments of a dict that becomes a `Table`."""
+    for place, before, after in matching_places(old, new, path):
+        yield place, before, after
+        dicts = [it for it in uncovered(before, after) if isinstance(it, Container) and is_dict(it)]
+        tables = [it for it in after if isinstance(it, Container) and is_table(it)]
+        for each in dicts if tables else ():
+            yield from converted_places((Container("Table", each.arguments),), (*tables,), place)
+
+
+def new_tables(old: Schema, new: Schema) -> set[str]:
+    """Name the attributes that were a dict, and are a `Table`."""
+    types = (
+        (name, it.type, new.attributes.get(name, it).type) for name, it in old.attributes.items()
+    )
+    return {
+        name
+        for name, before, after in types
+        if any(map(is_dict, before)) and any(map(is_table, after))
+        if not (any(map(is_table, before)) or any(map(is_dict, after)))
+    }
+
+
+def converted_attributes(old: Schema, new: Schema) -> set[str]:
+    """Name the attributes that may hold a value to convert."""
+
+    def converts(before: Type, after: Type) -> bool:
+        places = converted_places(before, after) if before != after else ()
+        return any(convertible(uncovered(one, other), other, new) for _, one, other in places)
+
+    tags = {
+        tag
+        for tag in old.classes.keys() & new.classes.keys()
+        for name, field in old.classes[tag].fields.items()
+        if name in new.classes[tag].fields
+        if converts(field.type, new.classes[tag].fields[name].type)
+    }
+    names: set[str] = set()
+    for name, before in old.attributes.items():
+        after = new.attributes.get(name)
+        if after is None or after.index != before.index:
+            continue
+        within = old.reachable([before.type]) if tags else set[Alternative]()
+        # `Any` may hold an instance of each class.
+        if converts(before.type, after.type) or ANY in within or tags & {*map(tag_of, within)}:
+            names.add(name)
+    return names
