@@ -48,6 +48,15 @@ _LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encrypti
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
 _BACKSLASH_REMEDY: Final = "put a path with backslashes in single quotes, or use forward slashes"
+_USE_BACKUP: Final = (
+    'to keep earlier states restorable, set [backup] url, for example to "file:///var/backups/app", '
+    "and [backup] retention"
+)
+#: What replaces the settings that no longer exist.
+_REPLACED: Final = {
+    ("snapshots", "history"): _USE_BACKUP,
+    ("snapshots", "history_size"): _USE_BACKUP,
+}
 #: The default and the lowest value of `[storage] row_memory`, in bytes.
 DEFAULT_ROW_MEMORY: Final = 64 << 20
 MIN_ROW_MEMORY: Final = 64 << 10
@@ -109,8 +118,7 @@ class _Overrides(msgspec.Struct, frozen=True, omit_defaults=True):
 class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
     """The `[snapshots]` section: the settings of `mosaik.SnapshotPolicy`, which documents them.
 
-    Sizes are in bytes, `history` is in seconds, and unset settings keep their defaults. They apply to
-    this node only.
+    Sizes are in bytes, and unset settings keep their defaults. They apply to this node only.
     """
 
     enabled: bool | None = None
@@ -118,10 +126,20 @@ class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
     size: _Positive | None = None
     log_ratio: Annotated[float, msgspec.Meta(ge=1)] | None = None
     keep: Annotated[int, msgspec.Meta(ge=1, le=100)] | None = None
-    history: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    history_size: _Positive | None = None
     url: str | None = None
     rate: _Positive | None = None
+
+
+class BackupSection(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[backup]` section: the continuous backup of every group. Without `url`, there is none.
+
+    `retention` and `interval` are in seconds, and `hold` is in bytes. `with_backup` documents them.
+    """
+
+    url: str | None = None
+    retention: Annotated[float, msgspec.Meta(ge=1, le=10**10)] = 604_800.0
+    interval: Annotated[float, msgspec.Meta(ge=0.01, le=60)] = 5.0
+    hold: _Positive = 1 << 30
 
 
 class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
@@ -233,6 +251,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     network: NetworkSection = NetworkSection()
     storage: StorageSection = StorageSection()
     snapshots: SnapshotsSection = SnapshotsSection()
+    backup: BackupSection = BackupSection()
     logging: LoggingSection = LoggingSection()
     group: GroupSection = GroupSection()
     groups: dict[str, NamedGroupSection] = {}
@@ -275,6 +294,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         for name, table in sections["groups"].items():
             if "key_file" not in table:
                 raise ConfigError(_NO_KEY.format(name))
+        if sections["backup"] and "url" not in sections["backup"]:
+            raise ConfigError(
+                "[backup] has no url, so nothing would be backed up; set it, or remove the section"
+            )
         return msgspec.convert(sections, cls)
 
     @property
@@ -336,6 +359,7 @@ class _Setting(NamedTuple):
         kind = _TYPES.get((table, self.name))
         if kind is None:
             hint = did_you_mean(self.name, (name for section, name in _TYPES if section == table))
+            hint = _REPLACED.get((table, self.name), hint)
             raise ConfigError(
                 f"{self.source}: there is no setting {self.name!r} in [{self.section}]; {hint}"
             )

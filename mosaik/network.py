@@ -268,7 +268,12 @@ class Network:
             node = _GroupsNode(self, running, self._handlers, self._encryption_keys)
             rows = RowStorage(self.config.storage.rows, self.config.storage.row_memory)
             running.groups = Groups(
-                node, running.configured_validators, self.config.clients, running.roster, rows
+                node,
+                running.configured_validators,
+                self.config.clients,
+                running.roster,
+                rows,
+                self.config.backup,
             )
         return running.groups
 

@@ -457,6 +457,86 @@ tests:
               summary: "a cannot take snapshots"
               description: "Its log grows until the disk is full. Check the snapshot store; the node's log has the error."
 
+  - name: MosaikBackupLagging
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_lagging",severity="warning"}'
+        values: 1+0x60
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_lagging",severity="warning"}'
+        values: 1 0+0x59
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MosaikBackupLagging
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: backup_lagging, severity: critical}
+            exp_annotations:
+              summary: "The backup of a is more than five minutes behind"
+              description: "The node's status has the details; see The backup has a problem in the runbook."
+
+  - name: MosaikBackupFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_failing",severity="warning"}'
+        values: 1+0x60
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_failing",severity="warning"}'
+        values: 1 0+0x59
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MosaikBackupFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: backup_failing, severity: warning}
+            exp_annotations:
+              summary: "a cannot use its backup as it should"
+              description: "The node's status has the details; see The backup has a problem in the runbook."
+
+  - name: MosaikBackupGap
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_gap",severity="warning"}'
+        values: 1+0x60
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_gap",severity="warning"}'
+        values: 1 0+0x59
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MosaikBackupGap
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: backup_gap, severity: warning}
+            exp_annotations:
+              summary: "The backup of a has a gap"
+              description: "The node's status has the details; see The backup has a problem in the runbook."
+
+  - name: MosaikBackupStopped
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_forked",severity="warning"}'
+        values: 1+0x60
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_forked",severity="warning"}'
+        values: 1 0+0x59
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MosaikBackupStopped
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: backup_forked, severity: critical}
+            exp_annotations:
+              summary: "a has stopped its backup"
+              description: "The node's status has the details; see The backup has a problem in the runbook."
+
+  - name: MosaikBackupCorrupt
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_corrupt",severity="warning"}'
+        values: 1+0x60
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_corrupt",severity="warning"}'
+        values: 1 0+0x59
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MosaikBackupCorrupt
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: backup_corrupt, severity: critical}
+            exp_annotations:
+              summary: "The backup of a has failed its verification"
+              description: "The node's status has the details; see The backup has a problem in the runbook."
+
   - name: MosaikFilesLost
     interval: 15s
     input_series:

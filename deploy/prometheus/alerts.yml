@@ -249,6 +249,51 @@ groups:
           summary: "{{ $labels.instance }} cannot take snapshots"
           description: "Its log grows until the disk is full. Check the snapshot store; the node's log has the error."
 
+      - alert: MosaikBackupLagging
+        expr: mosaik_problems{code="backup_lagging"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of {{ $labels.instance }} is more than five minutes behind"
+          description: "The node's status has the details; see The backup has a problem in the runbook."
+
+      - alert: MosaikBackupFailing
+        expr: mosaik_problems{code=~"backup_failing|backup_keys_differ"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its backup as it should"
+          description: "The node's status has the details; see The backup has a problem in the runbook."
+
+      - alert: MosaikBackupGap
+        expr: mosaik_problems{code="backup_gap"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup of {{ $labels.instance }} has a gap"
+          description: "The node's status has the details; see The backup has a problem in the runbook."
+
+      - alert: MosaikBackupStopped
+        expr: mosaik_problems{code=~"backup_forked|backup_unencrypted"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has stopped its backup"
+          description: "The node's status has the details; see The backup has a problem in the runbook."
+
+      - alert: MosaikBackupCorrupt
+        expr: mosaik_problems{code="backup_corrupt"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of {{ $labels.instance }} has failed its verification"
+          description: "The node's status has the details; see The backup has a problem in the runbook."
+
       - alert: MosaikFilesLost
         expr: mosaik_problems{code=~"files_lost|files_unchecked|snapshot_missing"} > 0
         for: 2m

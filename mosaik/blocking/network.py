@@ -9,6 +9,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, overload
 
 from mosaik import network as aio
 from mosaik._system.gevent import has_gevent
+from mosaik._util.validation import Seconds
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import (
     Attribute,
@@ -151,6 +152,18 @@ class _Stage(Handle[S_co]):
     def with_snapshots(self, policy: SnapshotPolicy | None) -> Self:
         """Return a new stage with this snapshot policy, or without snapshots."""
         return self._next(unwrap(self).with_snapshots(policy))
+
+    def with_backup(
+        self,
+        url: str | None,
+        *,
+        retention: Seconds | None = None,
+        interval: Seconds | None = None,
+        hold: int | None = None,
+    ) -> Self:
+        """Return a new stage whose group is backed up continuously to this URL, or not at all."""
+        stage = unwrap(self).with_backup(url, retention=retention, interval=interval, hold=hold)
+        return self._next(stage)
 
     def with_row_storage(
         self, rows: Literal["memory", "file"], *, memory: int | None = None

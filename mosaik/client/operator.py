@@ -394,13 +394,16 @@ class Operator:
         """
         return await self._ask(await self._find(member), operations.TakeSnapshot(), SnapshotReport)
 
-    async def purge(self, on_progress: Callable[[PurgeReport], None] | None = None) -> PurgeReport:
+    async def purge(
+        self, on_progress: Callable[[PurgeReport], None] | None = None, *, backups: bool = False
+    ) -> PurgeReport:
         """Erase from every member what has been deleted; see `Group.purge` for the result and the errors.
 
         Args:
             on_progress: Called with a report several times per second.
+            backups: Also delete the older objects of the continuous backup, as in `Group.purge`.
         """
-        index = await self._change(operations.BeginPurge(), int)
+        index = await self._change(operations.BeginPurge(bool(backups)), int)
         clock = asyncio.get_running_loop().time
 
         async def ask() -> PurgeReport:

@@ -38,6 +38,11 @@ if TYPE_CHECKING:
     from mosaik.groups.key import GroupKey
     from mosaik.groups.manager import Groups
     from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
+    from mosaik.groups.runtime.backup_reports import (
+        BackupPurgeReport,
+        BackupReport,
+        RestorableRange,
+    )
     from mosaik.groups.runtime.machine.sweep_reports import SweepReport
     from mosaik.groups.runtime.machine.task_reports import (
         TaskCounts,
@@ -103,6 +108,9 @@ __all__ = [
     "SnapshotReport",
     "StorageStage",
     "SweepReport",
+    "BackupPurgeReport",
+    "BackupReport",
+    "RestorableRange",
     "TaskCounts",
     "TaskFunctionReport",
     "TaskReport",
@@ -117,8 +125,10 @@ __all__ = [
 #: The names are imported on first use, so that a client does not load consensus and storage.
 _HOMES = {
     "ActivityReport": "mosaik.groups.status",
-    "AttributeSize": "mosaik.groups.status",
     "AppliedRange": "mosaik.groups.results",
+    "AttributeSize": "mosaik.groups.status",
+    "BackupPurgeReport": "mosaik.groups.runtime.backup_reports",
+    "BackupReport": "mosaik.groups.runtime.backup_reports",
     "Bond": "mosaik.groups.bonds.interface",
     "BondTermination": "mosaik.groups.bonds.interface",
     "Bonds": "mosaik.groups.bonds.interface",
@@ -145,9 +155,10 @@ _HOMES = {
     "Observer": "mosaik.groups.config",
     "Pending": "mosaik.groups.results",
     "Problem": "mosaik.groups.status",
-    "Reluctant": "mosaik.groups.config",
     "PurgeReport": "mosaik.groups.runtime.purge.progress",
     "QueryResultAt": "mosaik.groups.results",
+    "Reluctant": "mosaik.groups.config",
+    "RestorableRange": "mosaik.groups.runtime.backup_reports",
     "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
     "SnapshotReport": "mosaik.groups.status",
     "StorageStage": "mosaik.groups.builder",

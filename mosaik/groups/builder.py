@@ -7,8 +7,9 @@ groups.with_key(key)                 KeyStage
       .join()                        Group
 ```
 
-`with_consensus_config`, `with_snapshots`, `with_row_storage` and `require_ticket` may be called at any stage.
-The storage comes after the state machine because it is typed by the machine's command type.
+`with_consensus_config`, `with_snapshots`, `with_backup`, `with_row_storage` and `require_ticket` may be
+called at any stage. The storage comes after the state machine because it is typed by the machine's command
+type.
 
 Stages are immutable. Every step returns a new stage, so one stage can be the base of several
 groups.
@@ -18,9 +19,13 @@ from __future__ import annotations
 
 from copy import copy
 from inspect import isasyncgenfunction, iscoroutinefunction
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, NoReturn, Protocol, Self, TypeVar
 
-from mosaik.config import MIN_ROW_MEMORY
+import msgspec
+
+from mosaik._util.validation import Seconds, seconds
+from mosaik.config import MIN_ROW_MEMORY, BackupSection
 from mosaik.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.config import ConsensusConfig, GroupConfig
@@ -52,6 +57,7 @@ class Joiner(Protocol):
         storage: StorageChoice,
         policy: SnapshotPolicy | None = None,
         rows: RowStorage | None = None,
+        backup: BackupSection | None = None,
     ) -> Group[C, Q, R]: ...
 
 
@@ -72,12 +78,14 @@ class _Stage:
         consensus: ConsensusConfig,
         auth: tuple[TicketValidator, ...],
         rows: RowStorage,
+        backup: BackupSection,
     ) -> None:
         self._joiner = joiner
         self._key = key
         self._consensus = consensus
         self._auth = auth
         self._rows = rows
+        self._backup = backup
         self._policy: SnapshotPolicy | None = None
 
     def with_consensus_config(self, config: ConsensusConfig) -> Self:
@@ -111,6 +119,43 @@ class _Stage:
             raise ConfigError(f"with_snapshots takes a SnapshotPolicy or None, not {policy!r}")
         stage = copy(self)
         stage._policy = policy or SnapshotPolicy(enabled=False)
+        return stage
+
+    def with_backup(
+        self,
+        url: str | None,
+        *,
+        retention: Seconds | None = None,
+        interval: Seconds | None = None,
+        hold: int | None = None,
+    ) -> Self:
+        """Return a new stage whose group is backed up continuously. Use the same settings on every member.
+
+        The group ships its committed log, and now and then a snapshot, encrypted if the node has an
+        encryption key. It never waits for that. ``mosaik log restore URL`` restores any point within
+        ``retention``. An argument that is omitted keeps the value of the node's ``[backup]`` section.
+
+        Args:
+            url: ``s3://bucket/prefix`` or ``file:///absolute/path``. Several groups may share it. None
+                turns the backup off for this group.
+            retention: Seconds for which earlier states stay restorable; a week by default.
+            interval: Seconds between two uploads of new entries, at most 60; 5 by default.
+            hold: The most bytes of log that this node keeps while the backup lacks them; 1 GiB by default.
+
+        Raises:
+            ConfigError: An argument has the wrong type or is out of range. `join` checks the URL.
+        """
+        settings = msgspec.structs.asdict(self._backup) | {"url": url}
+        for name, value in (("retention", retention), ("interval", interval)):
+            if value is not None:
+                settings[name] = seconds(name, value, most=inf)
+        if hold is not None:
+            settings["hold"] = hold
+        stage = copy(self)
+        try:
+            stage._backup = msgspec.convert(settings, BackupSection)
+        except msgspec.ValidationError as error:
+            raise ConfigError(f"with_backup got an invalid argument: {error}") from error
         return stage
 
     def with_row_storage(
@@ -221,7 +266,9 @@ class _Joinable(_Stage, Generic[C, Q, R]):
     def __init__(
         self, base: _Stage, machine: StateMachine[C, Q, R], storage: StorageChoice
     ) -> None:
-        super().__init__(base._joiner, base._key, base._consensus, base._auth, base._rows)
+        super().__init__(
+            base._joiner, base._key, base._consensus, base._auth, base._rows, base._backup
+        )
         self._policy = base._policy
         self._machine = machine
         self._storage = storage
@@ -234,7 +281,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         there, as the cause of `GroupTerminated`.
 
         If the group is already running on this node, the call returns another handle to it, and
-        this stage's machine instance, snapshot policy and row storage are not used.
+        this stage's machine instance, snapshot policy, backup and row storage are not used.
 
         Returns:
             The handle. Close it with `Group.close`, or use it in ``async with``.
@@ -259,7 +306,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
             except CodecError as error:
                 raise CodecError(f"the {role} type of {type(machine).__name__}: {error}") from error
         return self._joiner.join(
-            self._config(machine), machine, self._storage, self._policy, self._rows
+            self._config(machine), machine, self._storage, self._policy, self._rows, self._backup
         )
 
 

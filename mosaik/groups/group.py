@@ -500,24 +500,30 @@ class Group(Generic[C, Q, R]):
         inventory = self._running.snapshots.require_inventory()
         return snapshot_report(await self._running.snapshots.take(), inventory.archive.store.url)
 
-    async def purge(self) -> PurgeReport:
+    async def purge(self, *, backups: bool = False) -> PurgeReport:
         """Erase from every member the values that have left the state, and give their disk space back.
 
         This destroys the history, the events and the cached results up to now. Idempotency keys stay in
         force. The members rewrite their files one at a time, and go on if this call is cancelled.
+
+        Args:
+            backups: Delete the older objects of the continuous backup as soon as a new base has been read
+                back, and wait for that. No earlier point can then be restored. Otherwise they stay for
+                their retention, and the report's ``backup`` says until when.
 
         Returns:
             The report, once each member is done, has failed or is unavailable. The purge is complete
             only if ``outstanding`` is empty.
 
         Raises:
-            ConfigError: The machine does not support snapshots, or the node has no snapshot store.
+            ConfigError: The machine does not support snapshots, or the node has no snapshot store, or
+                it has no continuous backup for ``backups``.
             Offline: The group has no leader, and the purge has not begun.
             OutcomeUnknown: It may have begun. Calling this again is safe.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()
-        index = await begin_purge(self._running)
+        index = await begin_purge(self._running, backups=backups)
         return await follow_purge(index, partial(report_purge, self._running))
 
     async def backup(self, path: str | os.PathLike[str], *, history: bool = False) -> int:
@@ -530,7 +536,7 @@ class Group(Generic[C, Q, R]):
         Args:
             path: The file to create.
             history: Start at the oldest state that this node retains, so that the backup can be
-                restored to any point since; see `SnapshotPolicy`.
+                restored to any point since. That is the oldest of the ``keep`` snapshots.
 
         Returns:
             The size of the file in bytes.

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
-from mosaik.config import ClientsSection
+from mosaik.config import BackupSection, ClientsSection
 from mosaik.errors import ConfigError, StoragePoisoned
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.acceptor import Acceptor
@@ -62,6 +62,7 @@ class Groups:
         clients: The node's limits for clients.
         roster: Lists the groups for the node's status.
         rows: Where the node's configuration keeps the rows of a `Machine`.
+        backup: The continuous backup of the node's configuration.
     """
 
     def __init__(
@@ -71,7 +72,9 @@ class Groups:
         clients: ClientsSection | None = None,
         roster: Roster | None = None,
         rows: RowStorage | None = None,
+        backup: BackupSection | None = None,
     ) -> None:
+        self._backup = backup or BackupSection()
         self._rows = rows or RowStorage()
         self._roster = roster or Roster()
         self._node = node
@@ -105,7 +108,7 @@ class Groups:
                 "GroupKey.generate(), from_secret(), from_passphrase() or from_file()"
             )
         configured = ConsensusConfig.from_mapping(self._node.consensus)
-        return KeyStage(self, key, configured, self._auth, self._rows)
+        return KeyStage(self, key, configured, self._auth, self._rows, self._backup)
 
     def join(
         self,
@@ -114,6 +117,7 @@ class Groups:
         storage: StorageChoice,
         policy: SnapshotPolicy | None = None,
         rows: RowStorage | None = None,
+        backup: BackupSection | None = None,
     ) -> Group[C, Q, R]:
         """Return a handle to a group, and start the group if it is not running.
 
@@ -148,6 +152,7 @@ class Groups:
                 storage,
                 policy,
                 rows or self._rows,
+                backup or self._backup,
                 self._peering,
                 after,
                 self._on_ended,

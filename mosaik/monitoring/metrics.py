@@ -17,6 +17,7 @@ from typing import Final
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import TASK_BOUNDS, Latencies
+from mosaik.groups.runtime.backup_reports import BackupReport
 from mosaik.groups.status import GroupReport, Histogram, MemberReport
 from mosaik.groups.status.problems import CATALOG
 from mosaik.monitoring.monitor import Monitor, NodeStatus
@@ -108,6 +109,17 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     ),
 }
 
+#: The gauges of a continuous backup, in the same form.
+_BACKUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[BackupReport], float]]]] = {
+    "lag_seconds": ("The age of the oldest entry that the backup lacks, or 0.", lambda it: it.lag),
+    "recovery_index": ("The newest restorable index, or 0.", lambda it: it.recovery_index or 0),
+    "recovery_timestamp_seconds": ("Its log time, or 0.", lambda it: it.recovery_time or 0),
+    "oldest_timestamp_seconds": (
+        "The log time from which every later point is restorable, or 0.",
+        lambda it: it.ranges[-1].first_time if it.ranges else 0,
+    ),
+}
+
 #: The counters without labels, by the name of their field in the node's activity.
 _COUNTERS: Final = {
     "entries_applied": "Log entries applied.",
@@ -187,6 +199,7 @@ class MetricsCollector(Collector):
             *_group_gauges(labelled),
             _commands(labelled),
             *_task_functions(labelled),
+            *_backup_gauges(labelled),
             *_member_gauges(labelled),
             *_streams(status.streams),
         ]
@@ -303,6 +316,12 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
             for direction in ("download", "upload")
         ],
     )
+
+
+def _backup_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
+    for metric, (help_text, read) in _BACKUP_GAUGES.items():
+        values = [((name,), read(each.backup)) for name, each in groups if each.backup]
+        yield _gauge(f"backup_{metric}", help_text, ("group",), values)
 
 
 def _time_left(group: GroupReport, kind: str) -> float:

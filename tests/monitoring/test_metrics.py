@@ -15,6 +15,7 @@ import pytest_asyncio
 from prometheus_client import CollectorRegistry, generate_latest
 
 from mosaik import Client, Machine, Network, Rejected, command
+from mosaik.config import BackupSection, Config
 from mosaik.coordination import KV
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.status.problems import BACKGROUND_PROBLEMS, CATALOG
@@ -55,9 +56,13 @@ def dashboard_queries() -> list[str]:
 
 
 @pytest_asyncio.fixture
-async def registry() -> AsyncIterator[CollectorRegistry]:
+async def registry(tmp_path: Path) -> AsyncIterator[CollectorRegistry]:
     """The registry of a node that has a sample of every metric."""
-    async with Network("test") as network, await start_group(network, KeyValue()) as group:
+    config = Config(backup=BackupSection(url=tmp_path.as_uri()))
+    async with (
+        Network("test", config=config) as network,
+        await start_group(network, KeyValue()) as group,
+    ):
         group.bonds().refused["INVALID_PROOF"] += 1
         await KV(group).put("key", b"")
         async with (

@@ -16,6 +16,7 @@ from mosaik.cli.output import (
     progress_bar,
 )
 from mosaik.client.operator import Operator
+from mosaik.groups.runtime.backup_reports import BackupPurgeReport, format_utc
 from mosaik.groups.runtime.purge.progress import PurgeReport
 
 _CONSEQUENCES: Final = (
@@ -24,6 +25,7 @@ _CONSEQUENCES: Final = (
     "  - restores to earlier points, except from backups that you have already taken",
     "  - cached results; a repeated command gets ResultUnavailable, and is not applied again",
 )
+_BACKUPS: Final = "  - every earlier point of the continuous backup"
 _PAUSE: Final = (
     "commands will wait while a voter rewrites its files, because the others are no majority"
 )
@@ -34,14 +36,22 @@ _PAUSE: Final = (
 @click.option(
     "--status", "only_status", is_flag=True, help="Only show the progress of the latest purge."
 )
+@click.option(
+    "--backups", is_flag=True, help="Also delete the older objects of the continuous backup."
+)
 @yes_option
 @json_option
-async def purge(operator: Operator, only_status: bool, yes: bool, as_json: bool) -> int:
+async def purge(
+    operator: Operator, only_status: bool, backups: bool, yes: bool, as_json: bool
+) -> int:
     """Erase deleted data from every member of a running group.
 
     This destroys the history, the events and the cached results, and gives their disk space back. The
     members rewrite their files one at a time, and go on if this command is interrupted. One that is down
     does so when it returns. Exits with status 1 if a member is outstanding.
+
+    A continuous backup keeps the erased values for its retention. With --backups, it deletes them as soon as
+    a new base has been read back, and the status is 1 until it has.
     """
     report = await operator.purge_status()
     if not only_status:
@@ -49,13 +59,14 @@ async def purge(operator: Operator, only_status: bool, yes: bool, as_json: bool)
             print_warning(_PAUSE)
         if not yes:
             with interrupted_at_once():
-                confirm(_CONSEQUENCES, "purge")
-        report = await _run(operator, len(report.members))
+                confirm((*_CONSEQUENCES, _BACKUPS) if backups else _CONSEQUENCES, "purge")
+        report = await _run(operator, len(report.members), backups=backups)
     print_result(report, _format(report), as_json=as_json)
-    return Exit.FAILED if report.outstanding else Exit.OK
+    is_pending = report.backup is not None and report.backup.state in ("working", "failed")
+    return Exit.FAILED if report.outstanding or is_pending else Exit.OK
 
 
-async def _run(operator: Operator, members: int) -> PurgeReport:
+async def _run(operator: Operator, members: int, *, backups: bool) -> PurgeReport:
     with progress_bar("purging", members, "members") as bar:
         shown = 0
 
@@ -65,7 +76,20 @@ async def _run(operator: Operator, members: int) -> PurgeReport:
             bar(done - shown)
             shown = done
 
-        return await operator.purge(show)
+        return await operator.purge(show, backups=backups)
+
+
+def _format_backup(backup: BackupPurgeReport) -> str:
+    name = f"the backup in {backup.url}"
+    if backup.state == "done":
+        return f"{name} holds none of the erased values"
+    if backup.erased_at is not None:
+        return (
+            f"{name} holds erased values until {format_utc(backup.erased_at)}; to delete them now, "
+            "run `mosaik purge --backups`"
+        )
+    cause = f" ({backup.error}; see `mosaik status`)" if backup.error else ""
+    return f"{name} may STILL hold erased values{cause}; check with `mosaik purge --status`"
 
 
 def _format(report: PurgeReport) -> list[str]:
@@ -83,6 +107,8 @@ def _format(report: PurgeReport) -> list[str]:
             lines.append("if a removed member will not return, delete its files and purge again")
     else:
         lines.append(f"every member has erased what was deleted before index {report.index:,}")
+    if report.backup is not None:
+        lines.append(_format_backup(report.backup))
     lines += ["", "a purge does not reach:"]
     lines += [f"  - on {each.peer[:10]}: {text}" for each in members for text in each.remains]
     lines += [f"  - {text}" for text in report.remains]

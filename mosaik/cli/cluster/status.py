@@ -22,6 +22,7 @@ from mosaik.cli.output import (
 )
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError
+from mosaik.groups.runtime.backup_reports import format_utc
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
 from mosaik.groups.status import GroupReport
 from mosaik.groups.status.problems import BACKGROUND_PROBLEMS
@@ -146,6 +147,7 @@ def _lines(report: GroupReport) -> list[str]:
         *_format_rows(report),
         *_format_tasks(report),
         *_format_read_leases(report),
+        *_format_backup(report),
         *map(format_sweep, report.sweeps),
         "",
         *format_members(report),
@@ -178,6 +180,25 @@ def _format_read_leases(report: GroupReport) -> list[str]:
     holders = [each.name or each.peer[:10] for each in report.members if each.read_lease == "held"]
     held = f", held by {printable(', '.join(holders))}" if holders else ""
     return [f"read lease: {seconds:g} s{held}"]
+
+
+def _format_backup(report: GroupReport) -> list[str]:
+    if (backup := report.backup) is None:
+        return []
+    state = "nothing to restore yet" if backup.is_listed else "not listed yet"
+    if backup.recovery_time is not None:
+        point = f"index {backup.recovery_index:,} at {format_utc(backup.recovery_time)}"
+        state = f"recovery point {point}, {backup.lag:,.0f} s behind"
+    lines = [f"backup: {backup.url}, {state}"]
+    lines += [
+        f"  restorable: {format_utc(each.first_time) if each.first_index else 'the beginning'} "
+        f"to {format_utc(each.last_time)} (indices {each.first_index:,} to {each.last_index:,})"
+        for each in backup.ranges
+    ]
+    if backup.other_clusters:
+        clusters = ", ".join(each[:10] for each in backup.other_clusters)
+        lines.append(f"  other clusters, which are never deleted: {clusters}")
+    return [*map(printable, lines)]
 
 
 def _format_tasks(report: GroupReport) -> list[str]:

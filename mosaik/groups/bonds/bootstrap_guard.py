@@ -22,8 +22,8 @@ summarizes what else the node knows in a gate:
   group on this node runs it. The key or the machine has probably changed. If nothing else prevents the
   bootstrap, and the log is still unserved `JOIN_TIMEOUT` seconds later, the group ends with
   `StorageMismatch`.
-* *Closed by an earlier cluster*: the database server or the snapshot store already holds data of this
-  group (see `mosaik.groups.runtime.earlier_cluster`). The group ends in the same way.
+* *Closed by an earlier cluster*: the database server, the snapshot store or the backup already holds data
+  of this group (see `mosaik.groups.runtime.earlier_cluster`). The group ends in the same way.
 
 The guard never stops a node that has a log. For such a node it logs each mismatch once, and each
 setting that differs from the one recorded in the log.

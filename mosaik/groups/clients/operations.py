@@ -271,8 +271,10 @@ class ResumeTasks(_Operation, frozen=True, tag=29):
 class BeginPurge(_Operation, frozen=True, tag=32):
     """Begin a purge. The result is its index."""
 
+    backups: bool = False
+
     async def run(self, running: RunningGroup) -> int:
-        return await begin_purge(running)
+        return await begin_purge(running, backups=self.backups)
 
 
 class GetPurge(_Operation, frozen=True, tag=33):

@@ -21,19 +21,15 @@ import msgspec
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
+from mosaik.groups.runtime.log.header import pruned_meanwhile, read_applied_header
+from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.snapshots.inventory import Inventory
 from mosaik.groups.runtime.state import FENCED
-from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backup.format import (
     SNAPSHOT_ERRORS,
     BackupEncoder,
     BackupHeader,
-    LogHeader,
     encrypt_backup,
-    read_header,
-    start_at_snapshot,
-    truncate_header,
 )
 from mosaik.storage.data_dir.unrestored import known_groups
 from mosaik.storage.store.maintenance import list_groups
@@ -124,7 +120,7 @@ async def _encode_log(
     inventory = manager.inventory
     pin = Inventory.pin_oldest if history else Inventory.pin_newest
     with nullcontext() if inventory is None else pin(inventory, committed) as snapshot:
-        header = await opened.call(lambda: _read_header(opened, committed, snapshot))
+        header = await opened.call(lambda: read_applied_header(opened, committed, snapshot))
         header = msgspec.structs.replace(header, key_floor=running.config.keys.floor)
         pieces = encoder.log(
             header,
@@ -146,28 +142,5 @@ async def _encode_log(
             if error.index and error.index <= await opened.call(
                 lambda: opened.storage.last_pruned.index
             ):
-                raise _pruned_meanwhile() from error
+                raise pruned_meanwhile() from error
             raise
-
-
-def _read_header(opened: OpenedLog, committed: int, snapshot: SnapshotRef | None) -> LogHeader:
-    """Return the header of the log after ``snapshot`` and up to the index ``committed``."""
-    log = opened.storage
-    header = msgspec.structs.replace(read_header(opened.identity, log), snapshot=None)
-    if snapshot is not None and snapshot.last_included.index < header.last_pruned.index:
-        raise _pruned_meanwhile()
-    if committed < header.last_id.index:
-        header = truncate_header(header, log_id_at(log, committed) or header.last_pruned)
-    if snapshot is None:
-        return header
-    # A downloaded snapshot is pending until the core has checked that it is of this cluster.
-    if snapshot.metadata.cluster_id != header.hard_state.cluster_id:
-        raise _pruned_meanwhile()
-    return start_at_snapshot(header, snapshot)
-
-
-def _pruned_meanwhile() -> StorageUnavailable:
-    return StorageUnavailable(
-        "cannot back up: the log was pruned before the backup had read it; try again, with a "
-        "faster target or at a time with fewer writes"
-    )

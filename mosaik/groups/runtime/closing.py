@@ -71,6 +71,8 @@ async def _close_gracefully(running: RunningGroup) -> None:
         await drain_requests(running)
         await running.files.finish(running.stopping)
         await _release_role(running)
+        if running.shipper is not None:
+            await running.shipper.flush()
     finally:
         running.request_stop()
 

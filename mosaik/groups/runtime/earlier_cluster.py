@@ -1,12 +1,14 @@
 """The search for a cluster's data in the places that outlive a node's data directory.
 
 A node that has lost its data directory looks new. If all members have, no peer can tell it of their
-cluster, but a database server or a snapshot store still can. Each search returns the error with which
-`BootstrapGuard` refuses to bootstrap, or None. Neither keeps the node from joining a cluster.
+cluster, but a database server, a snapshot store or a continuous backup still can. Each search returns the
+error with which `BootstrapGuard` refuses to bootstrap, or None. None of them keeps the node from
+joining a cluster.
 """
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from shlex import quote
 from typing import Final
@@ -22,7 +24,9 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
-#: Seconds for the first listing of the snapshots. Each further attempt gets that much more.
+Search = Callable[[], Awaitable[UnexpectedStore | None]]
+
+#: Seconds for the first listing of a store. Each further attempt gets that much more.
 _LIST_TIMEOUT: Final = 10.0
 #: Seconds between two attempts. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 0.5
@@ -64,7 +68,7 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
 async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
     """Look for any node's snapshots of the group."""
     url = archive.store.url
-    names = await _list_snapshots(config, archive)
+    names = await _list(config, url, "snapshots", archive.names_of_group)
     if not names:
         return None
     return UnexpectedStore(
@@ -75,21 +79,48 @@ async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> Une
     )
 
 
-async def _list_snapshots(config: GroupConfig, archive: SnapshotArchive) -> list[str]:
+async def search_backup(
+    config: GroupConfig, url: str, list_clusters: Callable[[], Awaitable[list[str]]]
+) -> UnexpectedStore | None:
+    """Look for any cluster's continuous backup of the group."""
+    clusters = await _list(config, url, "backup", list_clusters)
+    if not clusters:
+        return None
+    return UnexpectedStore(
+        f"not bootstrapping a second cluster, because {url} already holds a backup of this group, from "
+        f"cluster {format_some(clusters)}. {_ADVICE} run `mosaik log restore {quote(url)} --new-cluster` "
+        "on one node. To start empty instead, set [backup] url to another location",
+        found="an empty log",
+    )
+
+
+async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
+    """Return the first refusal of these searches."""
+    for search in searches:
+        if (refusal := await search()) is not None:
+            return refusal
+    return None
+
+
+async def _list(
+    config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[list[str]]]
+) -> list[str]:
     """Try until the store answers. An outage that takes all data directories may affect it too."""
     backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
     timeout = _LIST_TIMEOUT
     while True:
         try:
             async with asyncio.timeout(timeout):
-                return await archive.names_of_group()
+                return await call()
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
             log.warning(
-                "%s: not bootstrapping until %s can be checked for an earlier cluster's snapshots: %r. "
-                "Repair that store, or correct [snapshots] url",
+                "%s: not bootstrapping until %s can be checked for an earlier cluster's %s: %r. "
+                "Repair that store, or correct [%s] url",
                 config,
-                archive.store.url,
+                url,
+                section,
                 error,
+                section,
             )
         timeout += _LIST_TIMEOUT
         await asyncio.sleep(backoff.next())

@@ -34,12 +34,13 @@ import os
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from mosaik._system.shortage import may_be_shortage
 from mosaik._util.pacing import Backoff
+from mosaik.config import BackupSection
 from mosaik.consensus import Consensus, View
 from mosaik.errors import (
     ApplyError,
@@ -62,7 +63,13 @@ from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.earlier_cluster import search_database, search_snapshots
+from mosaik.groups.runtime.earlier_cluster import (
+    Search,
+    search_backup,
+    search_database,
+    search_in_turn,
+    search_snapshots,
+)
 from mosaik.groups.runtime.file_watch import FileWatch
 from mosaik.groups.runtime.handle_count import HandleCount
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
@@ -97,6 +104,9 @@ from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient
 from mosaik.storage.url import StorageURL
+
+if TYPE_CHECKING:
+    from mosaik.groups.runtime.shipping.shipper import Shipper
 
 log = logging.getLogger("mosaik.groups")
 
@@ -133,11 +143,18 @@ class RunningGroup:
         storage: StorageChoice,
         policy: SnapshotPolicy,
         row_storage: RowStorage,
+        backup: BackupSection,
         peering: Peering,
         after: asyncio.Task[None] | None,
         on_ended: Callable[[RunningGroup], None],
         on_poisoned: Callable[[RunningGroup, StoragePoisoned], None],
     ) -> None:
+        self.shipper: Shipper | None = None
+        """The continuous backup, if the group has one. Otherwise its code is not even imported."""
+        if backup.url is not None:
+            from mosaik.groups.runtime.shipping import shipper
+
+            self.shipper = shipper.Shipper(self, backup)
         self.node = node
         self.config = config
         self.machine = machine
@@ -223,6 +240,7 @@ class RunningGroup:
             node, config, self.bonds, self._driver, peering, self.host.activation.schemas
         )
         self.guard = self._driver.guard = BootstrapGuard(node, config, self.mesh)
+        self.snapshots.hold = self.shipper.hold if self.shipper else None
         self.purger = Purger(self)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
@@ -374,6 +392,8 @@ class RunningGroup:
             self.guard.attach(opened.describe().url, opened.logs_with_commands)
             self._driver.attach(core, opened)
             self._repair_fetcher.reader = opened.read_for_repair
+            if self.shipper is not None:
+                self.shipper.attach(opened)
             if not self._served:
                 self._served = True
                 self._record_start(opened, core.view)
@@ -403,6 +423,8 @@ class RunningGroup:
             else:
                 self._driver.detach()
             try:
+                if self.shipper is not None:
+                    await self.shipper.detach()
                 await self.transfers.wait_idle()
                 await self.snapshots.wait_idle()
             finally:
@@ -412,9 +434,14 @@ class RunningGroup:
         self.guard.earlier_cluster = await search_database(self.config, opened)
         archive = self._open_archive(opened)
         in_data_dir = self.policy.store is None and self.policy.url in (None, "file")
-        if archive is not None and not (in_data_dir or self.guard.search):
-            # In the background, because joining a cluster must not wait for the snapshot store.
-            self.guard.search = self._loop.create_task(search_snapshots(self.config, archive))
+        searches: list[Search] = []
+        if archive is not None and not in_data_dir:
+            searches.append(partial(search_snapshots, self.config, archive))
+        if (shipper := self.shipper) is not None:
+            searches.append(partial(search_backup, self.config, shipper.url, shipper.list_clusters))
+        if searches and not self.guard.search:
+            # In the background, because joining a cluster must not wait for those stores.
+            self.guard.search = self._loop.create_task(search_in_turn(searches))
             self.guard.search.add_done_callback(lambda _: self.port.wake())
 
     def _record_start(self, opened: OpenedLog, view: View) -> None:
@@ -585,6 +612,8 @@ class RunningGroup:
             self.activity.record("closed", f"closed at index {applied}", index=applied)
         self._driver.stop(self.terminated)
         await self.purger.stop()
+        if self.shipper is not None:
+            await self.shipper.close()
         await self.mesh.stop("the group was closed", self.terminated)
         await self.guard.stop()
         await self.retired_keys.save()

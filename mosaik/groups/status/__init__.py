@@ -4,7 +4,7 @@ A report is built from memory, so it is available while the store is closed or h
 key, ticket or application data. For that reason it names the class of an error and never its text.
 
 * `reports` defines the reports, and `build` fills them in.
-* `problems` says what is wrong and what to do.
+* `problems` says what is wrong and what to do, with `backup_problems` for the backup.
 * `roster` lists the groups of a node and sums their counters.
 """
 

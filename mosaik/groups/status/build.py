@@ -126,6 +126,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         tasks=None if tasks is None else tasks.counts,
         sweeps=tuple(sweeps),
         expiries=_expiries(running, view),
+        backup=running.shipper.report() if running.shipper else None,
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )

@@ -21,6 +21,7 @@ from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.machine.sweep_reports import describe_stop
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.state import LAG_SECONDS
+from mosaik.groups.status.backup_problems import BACKUP_PROBLEMS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
@@ -63,9 +64,10 @@ _RENEWALS: Final = (
 #: What follows when a member is refused for its ticket.
 _AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
 
-#: The part of `CATALOG` that is about timers, tasks, code, settings and renewals. None is a reason to put
-#: off a restart, which may deploy the fix.
+#: The part of `CATALOG` that is about timers, tasks, code, settings, renewals and the backup. None is a
+#: reason to put off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
+    **BACKUP_PROBLEMS,
     "timer_failed": (
         "warning",
         "A timer's command `{command}` raised {error} in attempt {failures:,}, and will be tried again. "
@@ -557,6 +559,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)
     yield from _renewal_problems(running)
+    for code, values in _backup_problems(running).items():
+        yield problem(code, None, **values)
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
         yield problem(code, ms=delay.seconds * 1000)
@@ -565,6 +569,10 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
             yield problem("task_hung", name=name, count=count)
         if names := runner.delaying_functions():
             yield problem("task_delays_node", names=", ".join(names))
+
+
+def _backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
+    return running.shipper.problems() if running.shipper is not None else {}
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
@@ -728,13 +736,19 @@ def _member_problems(
         yield problem(
             "member_needs_renewal", peer, member=name, problems=", ".join(due).replace("_", " ")
         )
+    of_backup = [code for code in reported if code in BACKUP_PROBLEMS]
+    if member.bonded and of_backup and not _backup_problems(running).keys() >= {*of_backup}:
+        problems = ", ".join(of_backup).replace("_", " ")
+        yield problem("member_backup_problem", peer, member=name, problems=problems)
     if member.bonded and member.read_lease == "withheld":
         yield problem("lease_withheld", peer, role=member.role, member=name)
     if not member.bonded:
         found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
-    elif codes := [code for code in reported if code not in (*_CURED_BY_DEPLOY, *_RENEWALS)]:
+    elif codes := [
+        code for code in reported if code not in (*_CURED_BY_DEPLOY, *_RENEWALS, *of_backup)
+    ]:
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
     elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():

@@ -6,6 +6,7 @@ from typing import Literal
 import msgspec
 
 from mosaik.groups.runtime.activity import ActivityReport, EventReport
+from mosaik.groups.runtime.backup_reports import BackupReport
 from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskCounts
@@ -218,6 +219,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
         expiries: The end dates of the members' tickets, of up to 100 credentials of this node's clients, and
             of its etcd port's certificates, the earliest first.
+        backup: The continuous backup, or None if this node has none.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
         problems: What is wrong, the critical problems first. Empty if the group is healthy.
@@ -274,3 +276,4 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     row_memory_bytes: int | None = None
     row_file_bytes: int | None = None
     expiries: tuple[ExpiryReport, ...] = ()
+    backup: BackupReport | None = None

@@ -99,6 +99,8 @@ function showGroup(group) {
   update(element("commands"), views.commandsView(group, activity.points.at(-1)));
   element("sweeps").hidden = !group.sweeps.length;
   update(element("sweep-list"), group.sweeps.map(views.sweepView));
+  element("backup").hidden = !group.backup;
+  if (group.backup) update(element("backup-facts"), views.backupView(group.backup, group.time));
   element("tasks").hidden = !group.tasks;
   if (group.tasks) update(element("task-counts"), views.tasksView(group.tasks));
   element("state").hidden = !group.attributes.length;

@@ -164,6 +164,17 @@ export function tasksView({ waiting, running, failed, held, overdue_seconds: ove
   ];
 }
 
+export function backupView({ url, is_listed: isListed, recovery_index: index, recovery_time: time, lag, ranges }, now) {
+  const none = isListed ? "None yet" : "Not listed yet";
+  const from = (range) => (range.first_index ? moment(range.first_time, now) : "The beginning");
+  return [
+    fact("Location", url),
+    fact("Recovery point", index === null ? none : `Index ${count(index)} at ${moment(time, now)}`),
+    fact("Lag", age(lag)),
+    ...ranges.map((range) => fact("Restorable", `${from(range)} to ${moment(range.last_time, now)}`)),
+  ];
+}
+
 export function sweepView({ kind, name, done, total, fault }) {
   const title = `${capitalized(kind)} ${name}`;
   return fact(

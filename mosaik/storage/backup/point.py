@@ -70,7 +70,7 @@ def require_retained(point: Point, first: Moment, last: Moment) -> None:
     if first.is_after(point):
         remedy = (
             "use a backup that is older or was made with --history. To retain more in future, set "
-            "[snapshots] history"
+            "[backup] url"
         )
     elif isinstance(point, int) and point > last.index:
         remedy = "use a newer backup"

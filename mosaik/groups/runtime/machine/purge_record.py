@@ -15,10 +15,14 @@ from mosaik.primitives.membership import Replica
 
 
 class Begin(Struct, frozen=True, array_like=True, tag=0):
-    """Begin a purge, which supersedes any earlier one. ``remains`` is what it is known not to reach."""
+    """Begin a purge, which supersedes any earlier one. ``remains`` is what it is known not to reach.
+
+    With ``backups``, the continuous backup deletes its older objects without waiting for their retention.
+    """
 
     remains: tuple[str, ...] = ()
     members: tuple[Replica, ...] = ()
+    backups: bool = False
 
 
 class Claim(Struct, frozen=True, array_like=True, tag=1):
@@ -52,6 +56,7 @@ class PurgeRecord(Struct, frozen=True, array_like=True, tag=4):
     """The purge that began at ``index``, which is 0 if there has been none. ``holder`` has the turn.
 
     ``unfinished`` are the members at its beginning that are not done. A removal does not erase their files.
+    ``backups_index`` is the index of the latest purge that includes the backups, or 0.
     """
 
     index: int = 0
@@ -59,6 +64,7 @@ class PurgeRecord(Struct, frozen=True, array_like=True, tag=4):
     holder: Replica | None = None
     outcomes: tuple[TurnOutcome, ...] = ()
     unfinished: tuple[Replica, ...] = ()
+    backups_index: int = 0
 
     def outcome_of(self, replica: Replica) -> TurnOutcome | None:
         return next((each for each in self.outcomes if each.replica == replica), None)
@@ -66,7 +72,8 @@ class PurgeRecord(Struct, frozen=True, array_like=True, tag=4):
     def after(self, step: PurgeStep, index: int) -> PurgeRecord:
         """Return the record after the step in the entry at ``index``."""
         if isinstance(step, Begin):
-            return PurgeRecord(index, step.remains, self.holder, unfinished=step.members)
+            backups_index = index if step.backups else self.backups_index
+            return PurgeRecord(index, step.remains, self.holder, (), step.members, backups_index)
         if isinstance(step, Claim):
             return replace(self, holder=step.replica) if self.holder == step.holder else self
         replica, outcomes, unfinished = step.outcome.replica, self.outcomes, self.unfinished

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from mosaik._util.loops import run_io
 from mosaik._util.pacing import Backoff
@@ -41,6 +41,9 @@ from mosaik.primitives.membership import Configuration, Replica
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.store.erase import erase_pruned
 
+if TYPE_CHECKING:
+    from mosaik.groups.runtime.shipping.shipper import Shipper
+
 #: Seconds between two looks at a purge. It waits for the log, bonds and files, which share no event.
 POLL: Final = 0.1
 #: Seconds for which a leader leaves a free turn to the others, so that leadership moves less often.
@@ -72,6 +75,7 @@ class _Group(Protocol):
     mesh: Mesh
     opened: OpenedLog | None
     row_files: RowFiles | None
+    shipper: "Shipper | None"
 
     @property
     def task_drain(self) -> TaskDrain: ...
@@ -195,6 +199,8 @@ class Purger:
     async def _take_turn(self, replica: Replica, index: int) -> TurnOutcome:
         activity = self._port.activity
         try:
+            if self._group.shipper is not None:
+                await self._group.shipper.release(index)
             remains = await self._replace_snapshots(replica, index)
             async with self._group.task_drain.before_transfer():
                 await self._hand_over()

@@ -7,7 +7,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from mosaik.consensus import View
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
+from mosaik.groups.runtime.backup_reports import BackupPurgeReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.purge_record import Begin
 from mosaik.groups.runtime.machine.sweep_reports import describe_sweep
@@ -20,7 +22,7 @@ from mosaik.primitives.membership import Replica
 #: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
 _PATIENCE: Final = 15
 _OUT_OF_REACH: Final = (
-    "backups and exports, and the copies applied-*.backup and *.rescued",
+    "backup files and exports, and the copies applied-*.backup and *.rescued",
     "the disks of former members, and stores left behind by `mosaik log copy`",
     "text logs and traces",
     "a database server's own files, versions in an object store, and a plugin's free space",
@@ -59,6 +61,7 @@ class PurgeReport(msgspec.Struct, frozen=True, kw_only=True):
         remains: What else may hold deleted values, in words.
         has_quorum: False if too few voters are available for the purge to go on.
         pauses_commands: True if some voter is needed for a majority, so that commands wait for its rewrite.
+        backup: The progress in the continuous backup, or None if the member that reports has none.
     """
 
     index: int
@@ -67,6 +70,7 @@ class PurgeReport(msgspec.Struct, frozen=True, kw_only=True):
     remains: tuple[str, ...]
     has_quorum: bool
     pauses_commands: bool
+    backup: BackupPurgeReport | None = None
 
 
 def _require_snapshots(running: RunningGroup) -> None:
@@ -77,9 +81,14 @@ def _require_snapshots(running: RunningGroup) -> None:
         )
 
 
-async def begin_purge(running: RunningGroup) -> int:
+async def begin_purge(running: RunningGroup, *, backups: bool = False) -> int:
     """Log the beginning of a purge, and return its index."""
     _require_snapshots(running)
+    if backups and running.shipper is None:
+        raise ConfigError(
+            "the purge has not begun: this member has no [backup] url whose objects it could delete; "
+            "purge without that option"
+        )
     try:
         await catch_up(running)
     except QueryOffline as error:
@@ -97,7 +106,8 @@ async def begin_purge(running: RunningGroup) -> int:
         if configuration.of_peer(entry.peer) is None
     ]
     members = tuple(each.replica for each in configuration.members)
-    return int(await running.requests.log_purge_step(Begin(limit_texts(remains), members)))
+    step = Begin(limit_texts(remains), members, bool(backups))
+    return int(await running.requests.log_purge_step(step))
 
 
 async def report_purge(running: RunningGroup) -> PurgeReport:
@@ -118,16 +128,31 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         for each in purger.record.unfinished
         if configuration.of_peer(each.peer) is None
     )
+    backup, foreign = None, list[str]()
+    if (shipper := running.shipper) is not None and purger.record.index:
+        backup = await shipper.report_purge(_backup_problems(running, view))
+        foreign = [
+            f"the backup of cluster {each[:10]} in {shipper.url}, which this cluster does not own"
+            for each in shipper.report().other_clusters
+        ]
     return PurgeReport(
         index=purger.record.index,
         members=members,
         outstanding=tuple(each.peer for each in members if each.state != "done"),
-        remains=(*purger.record.remains, *_OUT_OF_REACH),
+        remains=(*purger.record.remains, *foreign, *_OUT_OF_REACH),
         has_quorum=purger.has_majority(configuration),
         pauses_commands=not all(
             purger.has_majority(configuration, each.peer) for each in configuration.voters
         ),
+        backup=backup,
     )
+
+
+def _backup_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
+    """Return the codes of this member's and the leader's problems. Either can hide the progress."""
+    own = running.shipper.problems() if running.shipper is not None else {}
+    reply = running.mesh.statuses.recent(view.leader.peer) if view.leader is not None else None
+    return (*own, *(reply.problems if reply is not None else ()))
 
 
 def _report_member(running: RunningGroup, replica: Replica) -> MemberPurgeReport:
@@ -156,6 +181,8 @@ async def follow_purge(index: int, ask: Callable[[], Awaitable[PurgeReport]]) ->
     while True:
         report = await ask()
         states = {each.state for each in report.members}
+        if report.backup is not None and report.backup.state == "working" and "done" in states:
+            states.add("working")
         is_current = report.index >= index
         if is_current and states <= {"done", "failed"}:
             return report

@@ -14,14 +14,16 @@ see `mosaik.groups.runtime.snapshots.rescue`.
 The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
-With ``history``, `Retention` has less pruned, and every snapshot within that history is kept.
+A continuous backup holds pruning back in the same way, by a `LogHold` with a limit of its own.
 """
 
 import asyncio
 import logging
+from bisect import insort
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
 from typing import Final
 
 from mosaik.errors import CorruptEntry
@@ -46,6 +48,14 @@ def index_of(snapshot: SnapshotRef | None) -> int:
     return snapshot.last_included.index if snapshot is not None else 0
 
 
+@dataclass
+class LogHold:
+    """A request to keep the entries after the index ``after``, as long as they fit in ``limit`` bytes."""
+
+    limit: int
+    after: int = 0
+
+
 class Inventory:
     """The snapshots of one open log.
 
@@ -53,12 +63,12 @@ class Inventory:
         checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
         on_changed: Called when more may be pruned or deleted.
         clusters: The clusters whose files may be deleted. The inventory adds those of this log.
+        hold: The entries that the continuous backup still needs.
 
     Attributes:
         recorded: The snapshot that the log durably records.
         pruned_index: The index up to which the log is durably pruned.
         pruning_to: The highest index up to which the core was asked to prune.
-        history_start: The index at which the retained history starts, even while pruning is held back.
         valid: The snapshots from which the log continues and that are not known to be corrupt,
             oldest first.
         has_garbage: True if `delete_unused` may find something to delete.
@@ -72,6 +82,7 @@ class Inventory:
         checksum_at: Callable[[int], Awaitable[int]],
         on_changed: Callable[[], None],
         clusters: set[bytes] | None = None,
+        hold: LogHold | None = None,
     ) -> None:
         #: The unrecorded snapshots of entries that the log lacked when it was opened.
         self._ahead: list[SnapshotRef] = []
@@ -82,13 +93,13 @@ class Inventory:
         self.recorded: SnapshotRef | None = None
         self.pruned_index = 0
         self.pruning_to = 0
-        self.history_start = 0
         self.valid: list[SnapshotRef] = []
         self.has_garbage = False
         self.log_changed: Final = asyncio.Event()
         self._pending: list[SnapshotRef] = []
         self._pinned: list[SnapshotRef] = []
         self._clusters = clusters if clusters is not None else set[bytes]()
+        self._hold = hold
         self._writers = 0
         self._deleting = asyncio.Lock()
         #: The index of each snapshot in the unpruned log, and the bytes applied up to it.
@@ -107,7 +118,7 @@ class Inventory:
         if recorded is None:  # The log is new or was erased.
             self.valid = []
             self._marks.clear()
-            self.pruning_to = self.history_start = 0
+            self.pruning_to = 0
         elif recorded != self.recorded:
             self._add_valid(recorded)
             self._clusters.add(recorded.metadata.cluster_id)
@@ -148,8 +159,8 @@ class Inventory:
             self._pending.append(snapshot)
 
     def mark(self, index: int, applied_bytes: int) -> None:
-        """Note how many bytes had been applied when the snapshot at ``index`` was taken."""
-        self._marks.append((index, applied_bytes))
+        """Note how many bytes had been applied up to ``index``. A hold expires at such an index."""
+        insort(self._marks, (index, applied_bytes))
 
     def discard(self, snapshot: SnapshotRef) -> None:
         """Stop relying on a snapshot that is corrupt or missing."""
@@ -241,12 +252,6 @@ class Inventory:
         keep = self._policy.keep
         return indices[-keep] if len(indices) >= keep else 0
 
-    def starts(self, new: SnapshotRef) -> list[SnapshotRef]:
-        """Return the states from which the log continues, oldest first and up to ``new``."""
-        start = max(self.pruned_index, self.pruning_to)
-        older = [each for each in (_START, *self.valid) if start <= index_of(each) < index_of(new)]
-        return [*older, new]
-
     def prunable(self, target: int, retain_index: int, applied_bytes: int, state_size: int) -> int:
         """Return how much of ``target`` may be pruned now, given the members that are catching up.
 
@@ -254,13 +259,15 @@ class Inventory:
         size of the newest snapshot before compression.
         """
         held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])
-        if held >= target:
-            return target
         interval = max(self._policy.size, self._policy.log_ratio * state_size)
         limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * interval)
-        if self._policy.history:  # A backup with history starts that much further back.
-            limit += self._policy.history_size
-        expired = [index for index, at in self._marks if applied_bytes - at > limit]
+        if self._hold is not None:
+            target = self._limited(target, self._hold.after, applied_bytes - self._hold.limit)
+        return self._limited(target, held, applied_bytes - limit)
+
+    def _limited(self, target: int, held: int, oldest_bytes: int) -> int:
+        """Lower ``target`` to ``held``, but keep nothing that was applied before ``oldest_bytes``."""
+        expired = [index for index, at in self._marks if at < oldest_bytes]
         return min(target, max([held, *expired]))
 
     @property
@@ -279,10 +286,7 @@ class Inventory:
             self.valid = [
                 each
                 for each in self.valid
-                if (self._policy.history and index_of(each) >= self.history_start)
-                or each in newest
-                or each in self._pinned
-                or index_of(each) + 1 == retain_index
+                if each in newest or each in self._pinned or index_of(each) + 1 == retain_index
             ]
             recorded = [] if self.recorded is None else [self.recorded]
             needed = [*recorded, *self.valid, *self._pending, *self._pinned]

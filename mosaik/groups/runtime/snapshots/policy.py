@@ -31,9 +31,6 @@ class SnapshotPolicy:
         keep: The number of snapshots to keep. Once there are that many, the log is pruned up to the
             oldest. The rest of the log serves slow followers, and lets the node start from an older
             snapshot if the newest is corrupt.
-        history: Seconds for which earlier states stay restorable. The node retains the older snapshots
-            and entries that this takes, and `Group.backup` can include them. A full disk drops them.
-        history_size: The most bytes of snapshots and entries that `history` retains beyond `keep`.
         url: The snapshot store: `file`, `file:///absolute/path`, `memory` or `s3://bucket/prefix`.
             The default is the node's `[snapshots] url`. Without one, it is the data directory, or
             memory for a log in memory.
@@ -50,18 +47,15 @@ class SnapshotPolicy:
     size: int = 16 * 1024 * 1024
     log_ratio: float = 1
     keep: int = 2
-    history: float = 0
-    history_size: int = 1024 * 1024 * 1024
     url: str | None = None
     store: SnapshotStore | None = None
     rate: int = 64 * 1024 * 1024
     enabled: bool = True
 
     def __post_init__(self) -> None:
-        for name in ("entries", "size", "keep", "history_size", "rate"):
+        for name in ("entries", "size", "keep", "rate"):
             _require_count(name, getattr(self, name), _MAX_KEEP if name == "keep" else _MAX_INT)
-        _require_number("log_ratio", self.log_ratio, "a number", 1)
-        _require_number("history", self.history, "a number of seconds", 0)
+        _require_number("log_ratio", self.log_ratio, 1)
         _require_type("enabled", self.enabled, bool, "True or False")
         if self.url is not None:
             _require_type("url", self.url, str, "a string; pass an instance as store=")
@@ -84,7 +78,7 @@ class SnapshotPolicy:
         url = self.store.url if self.store is not None else self.url
         return (
             f"SnapshotPolicy(entries={self.entries}, size={self.size}, log_ratio={self.log_ratio}, "
-            f"keep={self.keep}, history={self.history}, history_size={self.history_size}, "
+            f"keep={self.keep}, "
             f"url={url and StorageURL.redact(url)!r}, rate={self.rate}, enabled={self.enabled})"
         )
 
@@ -95,14 +89,14 @@ def _require_count(name: str, value: object, most: int) -> None:
         raise ConfigError(f"the snapshot setting {name} must be an integer {bounds}, not {value!r}")
 
 
-def _require_number(name: str, value: object, expected: str, least: int) -> None:
+def _require_number(name: str, value: object, least: int) -> None:
     if (
         isinstance(value, bool)
         or not isinstance(value, int | float)
         or not least <= value <= _MAX_INT
     ):
         raise ConfigError(
-            f"the snapshot setting {name} must be {expected}, finite and at least {least}, not {value!r}"
+            f"the snapshot setting {name} must be a number, finite and at least {least}, not {value!r}"
         )
 
 

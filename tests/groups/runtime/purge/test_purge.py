@@ -74,7 +74,7 @@ class Nodes:
                 network.groups()
                 .with_key(KEY)
                 .with_row_storage("file" if name == "sqlite" else "memory", memory=MIN_ROW_MEMORY)
-                .with_snapshots(SnapshotPolicy(keep=2, history=3600))
+                .with_snapshots(SnapshotPolicy(keep=2))
                 .with_consensus_config(config)
                 .with_state_machine(machine())
                 .with_log_storage(name)

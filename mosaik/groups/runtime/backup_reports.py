@@ -1,0 +1,71 @@
+"""What a member reports about its continuous backup, in the status and after a purge."""
+
+import time
+
+import msgspec
+
+
+class RestorableRange(msgspec.Struct, frozen=True, kw_only=True):
+    """A stretch of the log to any point of which the backup can be restored.
+
+    Attributes:
+        first_index: The first such index.
+        first_time: Its log time, in seconds since 1970. It is 0 at the beginning of the log.
+        last_index: The last such index.
+        last_time: Its log time.
+    """
+
+    first_index: int
+    first_time: float
+    last_index: int
+    last_time: float
+
+
+class BackupReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A group's continuous backup. A follower knows it from its last listing, up to a minute ago.
+
+    Attributes:
+        url: The backup's URL, without secrets.
+        retention: Seconds for which earlier states stay restorable.
+        is_listed: False until this node has listed the backup. Nothing is known of it before.
+        recovery_index: The index of the recovery point, which is the newest state that can be restored.
+            None if there is none.
+        recovery_time: Its log time in seconds since 1970, or None.
+        lag: The age in seconds of the oldest applied entry that the backup lacks, or 0. Before the
+            first listing, the time for which this node has tried.
+        ranges: The newest 100 ranges that can be restored, oldest first. Gaps separate them.
+        other_clusters: The ids, in hex, of up to 100 other clusters of this group that have objects at
+            the URL. Those are never deleted.
+    """
+
+    url: str
+    retention: float
+    is_listed: bool
+    recovery_index: int | None
+    recovery_time: float | None
+    lag: float
+    ranges: tuple[RestorableRange, ...]
+    other_clusters: tuple[str, ...]
+
+
+class BackupPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
+    """How far a purge has reached a group's continuous backup.
+
+    Attributes:
+        url: The backup's URL, without secrets.
+        state: ``"done"`` if it holds nothing of this cluster from before the purge, ``"retained"`` until
+            retention deletes that, ``"working"`` on deleting it now, or ``"failed"`` while the backup
+            has a problem. The members go on by themselves.
+        erased_at: If it is retained: when the last erased value leaves the backup, in seconds since 1970.
+        error: If it has failed: the codes of the problems, which the status explains.
+    """
+
+    url: str
+    state: str
+    erased_at: float | None = None
+    error: str = ""
+
+
+def format_utc(seconds: float) -> str:
+    """Format a time in seconds since 1970 as ``--until`` takes it."""
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))

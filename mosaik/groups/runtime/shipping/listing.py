@@ -1,0 +1,60 @@
+"""`Listing`: what one member knows of its group's objects in the bucket. No I/O."""
+
+from collections.abc import Iterable, Set
+from typing import Final
+
+from mosaik.storage.backup.continuous.coverage import Coverage, Span, by_chain
+from mosaik.storage.backup.continuous.names import BackupObject, Chain
+
+
+class Listing:
+    """The objects of a group, from the view of the member that writes to ``chain``. It never changes.
+
+    Attributes:
+        corrupt: The objects that have failed their verification. Nothing relies on them.
+        own: The rest of ``chain``.
+        other_keys: This cluster's chains under other encryption keys.
+        other_clusters: The ids of the other clusters that have objects.
+    """
+
+    def __init__(
+        self,
+        chain: Chain,
+        objects: Iterable[BackupObject],
+        corrupt: Set[BackupObject] = frozenset(),
+    ) -> None:
+        self.chain: Final = chain
+        self.objects: Final = frozenset(objects)
+        self.corrupt: Final = self.objects & corrupt
+        chains = by_chain(self.objects - self.corrupt)
+        self.own: Final = chains.pop(chain, Coverage())
+        self.other_keys: Final = [
+            it for name, it in chains.items() if name.cluster == chain.cluster
+        ]
+        self.other_clusters: Final = sorted({name.cluster for name in chains} - {chain.cluster})
+        self.lacks_key: Final = not chain.key and any(name.key for name in chains)
+        """True if this member would put plain objects beside encrypted ones."""
+
+    @property
+    def recovery_index(self) -> int:
+        """The newest index that can be restored, or 0."""
+        return self.own.end.last if self.own.end is not None else 0
+
+    def range_to_extend(self, pruned_index: int) -> Span | None:
+        """Return the oldest restorable range that a log continues, or None if it takes a new base.
+
+        That is the newest range, unless the log can still fill a gap.
+        """
+        return next((each for each in self.own.ranges if each.last.index >= pruned_index), None)
+
+    def clean_base(self, index: int) -> BackupObject | None:
+        """Return the oldest base that replaces every object of its chain from before ``index``."""
+        last = max((each.last for each in self.own.objects if each.after < index), default=0)
+        return next(
+            (each for each in self.own.bases if each.after >= index and each.last >= last), None
+        )
+
+    def before(self, index: int) -> list[BackupObject]:
+        """Return this cluster's objects, under any key, that hold something from before ``index``."""
+        cluster = self.chain.cluster
+        return [it for it in self.objects if it.chain.cluster == cluster and it.after < index]

@@ -1,0 +1,91 @@
+"""The reports and the problems that follow from a listing. No I/O."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from mosaik.groups.runtime.backup_reports import BackupPurgeReport, BackupReport, RestorableRange
+from mosaik.groups.runtime.machine.purge_record import PurgeRecord
+from mosaik.groups.runtime.shipping.listing import Listing
+from mosaik.groups.runtime.shipping.schedule import Schedule
+
+#: The values for the text of each problem, by its code.
+Problems = dict[str, dict[str, object]]
+
+#: The lag in seconds that is a problem. If only followers reach the bucket, two minutes are normal.
+MAX_LAG: Final = 300.0
+#: For how long a gap is a problem. Nothing can close it, so the status should not stay degraded.
+_GAP_MS: Final = 86_400_000
+#: For how long after its last object another key counts as being in use.
+_KEY_MS: Final = 600_000
+#: The most ranges and clusters in a report.
+_MAX_LISTED: Final = 100
+#: The problems with which a purge does not advance in the backup.
+_BLOCKING: Final = frozenset(
+    {"backup_failing", "backup_lagging", "backup_forked", "backup_unencrypted"}
+)
+
+
+def describe(url: str, schedule: Schedule, listing: Listing | None, lag: float) -> BackupReport:
+    """Return the status of a backup. ``listing`` is None before the first one."""
+    ranges = tuple(
+        RestorableRange(
+            first_index=first.index,
+            first_time=first.time_ms / 1000,
+            last_index=last.index,
+            last_time=last.time_ms / 1000,
+        )
+        for first, last in (listing.own.ranges[-_MAX_LISTED:] if listing else ())
+    )
+    return BackupReport(
+        url=url,
+        retention=schedule.retention,
+        is_listed=listing is not None,
+        recovery_index=ranges[-1].last_index if ranges else None,
+        recovery_time=ranges[-1].last_time if ranges else None,
+        lag=lag,
+        ranges=ranges,
+        other_clusters=tuple(listing.other_clusters[:_MAX_LISTED]) if listing else (),
+    )
+
+
+def find_problems(listing: Listing, now_ms: int) -> Problems:
+    """Return the problems that a listing shows at the log time ``now_ms``."""
+    found, own = Problems(), listing.own
+    if own.gaps and now_ms - (gap := own.gaps[-1]).last.time_ms < _GAP_MS:
+        # A gap ends with a base, which can be restored, or else with the newest run.
+        last = gap.last.index - (gap.last.index <= listing.recovery_index)
+        if last > gap.first.index:
+            found["backup_gap"] = {"first": gap.first.index + 1, "last": last}
+    if listing.corrupt:
+        found["backup_corrupt"] = {"count": len(listing.corrupt), "name": min(listing.corrupt).name}
+    if listing.lacks_key:
+        found["backup_unencrypted"] = {}
+    elif own.bases and any(
+        end.last > own.bases[0].last and now_ms - end.end_ms < _KEY_MS
+        for end in filter(None, (each.newest for each in listing.other_keys))
+    ):
+        found["backup_keys_differ"] = {}
+    return found
+
+
+def describe_purge(
+    url: str,
+    schedule: Schedule,
+    listing: Listing | None,
+    purge: PurgeRecord,
+    now_ms: int,
+    problems: Iterable[str],
+) -> BackupPurgeReport:
+    """Return how far ``purge`` has reached the backup, given the codes of the group's problems."""
+    older = listing.before(purge.index) if listing is not None else []
+    if listing is not None and listing.own.bases and not older:
+        return BackupPurgeReport(url=url, state="done")
+    if codes := sorted(_BLOCKING.intersection(problems)):
+        return BackupPurgeReport(url=url, state="failed", error=", ".join(codes))
+    if listing is None or purge.backups_index == purge.index or not older:
+        return BackupPurgeReport(url=url, state="working")
+    base = listing.clean_base(purge.index)
+    ends = [each.newest.end_ms for each in listing.other_keys if each.newest in older]
+    start = max([base.start_ms if base else now_ms, *ends]) / 1000
+    erased_at = start + schedule.retention + schedule.listing
+    return BackupPurgeReport(url=url, state="retained", erased_at=erased_at)

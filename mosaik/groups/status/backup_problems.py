@@ -1,0 +1,50 @@
+"""The texts of the problems of a continuous backup. The `Shipper` decides which of them it has."""
+
+from typing import Final
+
+#: The part of `CATALOG` that is about the backup. The group serves as usual, so all are warnings.
+BACKUP_PROBLEMS: Final = {
+    "backup_lagging": (
+        "warning",
+        "The backup lacks the commands of the last {seconds:,.0f} s.",
+        "Check the leader's log and its link to the backup. Until it has caught up, the members keep "
+        "those entries, up to [backup] hold.",
+    ),
+    "backup_failing": (
+        "warning",
+        "This node cannot {action} the backup, because of {error}.",
+        "The node retries. Its log has the error; check [backup] url, the credentials and the free space.",
+    ),
+    "backup_gap": (
+        "warning",
+        "The backup cannot restore the indices {first:,} to {last:,}. Later ones are not affected.",
+        "The log was pruned before it was shipped, or objects were deleted. To outlast a longer outage, "
+        "raise [backup] hold. This is reported for a day.",
+    ),
+    "backup_forked": (
+        "warning",
+        "This node has stopped its backup, which has another entry than its log at index {index:,}.",
+        "A copy of this cluster ships to the same URL, or its disks were rolled back. Stop the copy, and "
+        "give the cluster that you keep a new [backup] url.",
+    ),
+    "backup_corrupt": (
+        "warning",
+        "Objects of the backup have failed their verification: {count:,}. One is {name}.",
+        "The node ships a new base. Check the store, delete those objects, and run `mosaik drill`.",
+    ),
+    "backup_keys_differ": (
+        "warning",
+        "Another member ships the backup with another encryption key, or with none.",
+        "Give all members the same encryption_key_file. Until then, each key has its own copy of the backup.",
+    ),
+    "backup_unencrypted": (
+        "warning",
+        "This node ships no backup, because it has no encryption key and the backup is encrypted.",
+        "Set [storage] encryption_key_file. If the group is no longer encrypted, set another [backup] url.",
+    ),
+    "member_backup_problem": (
+        "warning",
+        "The member {member} reports a problem of the backup: {problems}.",
+        "See that member's own status and log.",
+    ),
+}
