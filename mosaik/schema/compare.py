@@ -17,12 +17,13 @@ property that the model gains is refused until it has a rule.
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import asdict
 
 from mosaik.schema.calls.names import describe_call
 from mosaik.schema.conversions import converted_places, convertible
+from mosaik.schema.equality import equality_changes, item_classes, key_classes
 from mosaik.schema.history import History
 from mosaik.schema.model import (
     NAMED,
@@ -30,7 +31,6 @@ from mosaik.schema.model import (
     Attribute,
     Class,
     ClassKind,
-    Container,
     EnumValue,
     Field,
     Member,
@@ -39,14 +39,10 @@ from mosaik.schema.model import (
     Type,
     spell,
     tag_of,
-    unions_within,
 )
 from mosaik.schema.node import Node
 from mosaik.schema.renames import find_renames, renamed_history, renamed_schema
 from mosaik.schema.subtyping import uncovered
-
-_KEYED: Final = ("dict", "Table", "Mapping", "MutableMapping", "set", "Set", "MutableSet")
-_SETS: Final = ("set", "frozenset", "Set", "MutableSet")
 
 
 class Kind(Enum):
@@ -75,6 +71,7 @@ class Kind(Enum):
     ENUM_VALUES = auto()
     KIND_CHANGED = auto()
     KEY_ORDER = auto()
+    KEY_EQUALITY = auto()
     ROOM_ADDED = auto()
     ROOM_REMOVED = auto()
     MEMBER_REPLACED = auto()
@@ -150,6 +147,9 @@ class _Comparison:
             is_sent = Role.SENT in before & after
             for change in self._class(tag, old, new, kept):
                 yield change._replace(roles=kept, is_sent=is_sent)
+        if old is not None and new is not None and before & after:
+            for subject, one, other in equality_changes(tag, self._old, self._live):
+                yield Change(Kind.KEY_EQUALITY, subject, one, other, roles=before & after)
         if Role.STORED in before & ~after:
             yield Change(Kind.REMOVED, f"class {self._old.label(tag)}")
         if new is not None and gained:
@@ -274,7 +274,7 @@ class _Comparison:
             return
         covered = "label", "fields", "members", "scalar", "bases", "has_room", "private"
         # A model that stops taking extra fields keeps the stored ones.
-        yield from _unknown(subject, old, new, *covered, "has_extra", "wire")
+        yield from _unknown(subject, old, new, *covered, "has_extra", "equality", "wire")
         if old.label != new.label:
             yield Change(Kind.RENAMED, subject, new=self._new.label(tag))
         if old.members and old.scalar != new.scalar and tag in key_classes(self._old):
@@ -300,7 +300,7 @@ class _Comparison:
             subject = f"field {self._old.label(tag, name)}"
             if (after := new.fields.get(name)) is not None:
                 yield from self._field(subject, name, before, after)
-                if after.retired and tag in _item_classes(self._old) & _item_classes(self._live):
+                if after.retired and tag in item_classes(self._old) & item_classes(self._live):
                     yield Change(Kind.RETIRED_IN_SET, subject)
                 yield from self._type(self._new.label(tag, name), before.type, after.type, roles)
             elif is_dict:
@@ -319,7 +319,9 @@ class _Comparison:
                 yield Change(Kind.EXTRA_DECLARED, subject, new=spell(after.type))
 
     def _field(self, subject: str, name: str, old: Field, new: Field) -> Iterator[Change]:
-        yield from _unknown(subject, old, new, "type", "label", "retired", "is_optional")
+        yield from _unknown(
+            subject, old, new, "type", "label", "retired", "is_optional", "is_compared"
+        )
         yield from self._marks(subject, name, old, new)
         if old.is_optional and not new.is_optional:
             yield Change(Kind.NARROWED, subject, "optional", "required")
@@ -370,24 +372,6 @@ class _Comparison:
 
 def _with_roles(roles: Role, changes: Iterable[Change]) -> Iterator[Change]:
     return (each._replace(roles=roles) for each in changes)
-
-
-def key_classes(schema: Schema) -> set[str]:
-    """Return the tags of the classes in the keys of attributes. Their values decide where the rows are."""
-    keys = [
-        each.arguments[0]
-        for attribute in schema.attributes.values()
-        for each in attribute.type
-        if isinstance(each, Container) and each.name in _KEYED
-    ]
-    return {tag_of(each) for key in keys for union in unions_within(key) for each in union} - {""}
-
-
-def _item_classes(schema: Schema) -> set[str]:
-    """Return the tags of the classes within the items of sets. Their fields keep those items apart."""
-    stored = schema.reachable(each.type for each in schema.attributes.values())
-    sets = (each for each in stored if isinstance(each, Container) and each.name in _SETS)
-    return set(map(tag_of, schema.reachable(each.arguments[0] for each in sets)))
 
 
 def _retiring_line(name: str, field: Field) -> str:

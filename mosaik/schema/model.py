@@ -92,12 +92,14 @@ class Field(Node, frozen=True):
     Attributes:
         retired: The version of its `Retired`, or True for one without a version.
         is_optional: Whether a `TypedDict` may lack it.
+        is_compared: Whether it decides if two instances are equal.
     """
 
     type: Type = (ANY,)
     label: str = ""
     retired: int | bool = False
     is_optional: bool = False
+    is_compared: bool = True
 
     @property
     def retired_by(self) -> int:
@@ -145,10 +147,24 @@ class Attribute(Field, frozen=True):
 
 
 class Member(Node, frozen=True):
-    """A member of an enum. `value` is the `repr` that identifies it, or "" if only its name does."""
+    """A member of an enum. `value` is the `repr` that identifies it, or "" if only its name does.
+
+    Attributes:
+        compares_as: Without a `value`, what it is as a key if that is not its own name. For an alias, that
+            is the stored name of the first member with its value.
+    """
 
     value: str = ""
     label: str = ""
+    compares_as: str = ""
+
+
+class Equality(StrEnum):
+    """What makes two instances of a record class equal."""
+
+    FIELDS = "its fields"
+    IDENTITY = "identity"
+    CODE = "code of its own"
 
 
 class ClassKind(StrEnum):
@@ -185,6 +201,7 @@ class Class(Node, frozen=True):
     has_room: bool = False
     has_extra: bool = False
     private: list[str] = []
+    equality: Equality = Equality.FIELDS
     wire: tuple[Form, ...] = ()
 
 

@@ -22,6 +22,10 @@ _CONVERT: Final = "convert the values in migrate(), with version={next} on the m
 _NEW_CLASS: Final = (
     f"Restore it. Or add a class with another name, declare a union of both, and {_CONVERT}"
 )
+_NEW_KEYS: Final = (
+    "Restore it. Or add a class and an attribute with other names, copy the entries in migrate(), with "
+    "version={next} on the machine, and mark the old attribute with Retired()"
+)
 _OLDER_CODE: Final = "If this is older code or another branch, deploy code that has it"
 
 _RULES: Final = {
@@ -146,8 +150,12 @@ _RULES: Final = {
     Kind.KEY_ORDER: _Rule(
         Verdict.NEEDS_MARK,
         f"the base of {_CHANGED}, so its members would not be found as keys",
-        "Restore it. Or add an enum and an attribute with other names, copy the rows in migrate(), "
-        "and mark the old attribute with Retired()",
+        _NEW_KEYS,
+    ),
+    Kind.KEY_EQUALITY: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was compared {old} and is now compared {new}, so keys could merge or not be found",
+        _NEW_KEYS,
     ),
     Kind.INDEX_MISUSED: _Rule(Verdict.NEEDS_MARK, _CHANGED, "Give the new one another name"),
 }

@@ -292,8 +292,11 @@ class _Set(Shape):
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
         items = (part for part in parts)  # Other threads can run between the steps of a generator.
         if empty is None:
-            return self.cls(items)
-        empty.update(items)
+            empty = self.cls(items)
+        else:
+            empty.update(items)
+        if len(empty) < len(parts):
+            raise _merged(parts)
         return empty
 
 
@@ -336,6 +339,8 @@ class _Dict(Shape):
         count = len(parts) // 2
         for at in range(count):
             empty[parts[at]] = parts[count + at]
+        if len(empty) < count:
+            raise _merged(parts[:count])
         if self.cls is defaultdict:
             empty.default_factory = parts[-1]
         return empty
@@ -598,6 +603,15 @@ def _is_hidden(cls: Any, slot: str) -> bool:
     if not cls.__dictoffset__ or issubclass(cls, msgspec.Struct):
         return False
     return not hasattr(getattr_static(cls, slot), "__set__")
+
+
+def _merged(keys: Sequence[Any]) -> UnsupportedValue:
+    """No schema shows an edit within an `__eq__`, and the next write would save only one of the entries."""
+    classes = " or ".join(sorted({key.__class__.__name__ for key in keys}))
+    return UnsupportedValue(
+        f"keys of the class {classes:.200} were different when they were saved, and are equal now; "
+        "restore how they compare"
+    )
 
 
 def _do_nothing(_: object) -> None:

@@ -262,14 +262,27 @@ def test_misfit_in_an_indexed_field_fails_also_under_a_leader_that_lacks_the_ind
             harness.execute(code.run("self.orders['a'] = Order('7')"))
 
 
-def test_index_that_was_built_by_other_rules_is_built_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with monkeypatch.context() as patch:
+def built_without_conversion(cents: str) -> Any:
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr(declaration, "text_of", str)
         patch.setattr(KeyType, "key", lambda _, key: key)
         harness: Any = MachineHarness(earlier := release(BY_CENTS))
-        harness.execute(earlier.run("self.orders['a'] = Order(True)"))
-        assert repr(harness.machine.by) == "Table({(True, 'a'): 'a'})"
+        harness.execute(earlier.run(f"self.orders['a'] = Order({cents})"))
+        assert repr(harness.machine.by) == f"Table({{({cents}, 'a'): 'a'}})"
+    return harness
+
+
+def test_index_that_was_built_by_other_rules_is_built_again() -> None:
+    harness = built_without_conversion("True")
     harness.restart(release(BY_CENTS))
     assert repr(harness.machine.by) == "Table({(1, 'a'): 'a'})"
+
+
+def test_row_that_stops_such_a_build_can_be_repaired_by_a_command() -> None:
+    harness = built_without_conversion("'7'")
+    code = release(BY_CENTS)
+    with pytest.raises(TypeError, match=r"cannot hold orders\['a'\]"):
+        harness.restart(code)
+    harness.execute(code.run("self.orders['a'].cents = 7"))
+    harness.upgrade()
+    assert harness.machine.by == {(7, "a"): "a"}

@@ -50,6 +50,7 @@ from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import allows_extra, validated_class, without_tags
 from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.describe_wire import WireDescriber
+from mosaik.machines.machine.declarations.equality import compares_as, equality_of, ignored_fields
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.schema.model import (
     ANY,
@@ -64,6 +65,7 @@ from mosaik.schema.model import (
     Constant,
     Container,
     EnumValue,
+    Equality,
     Field,
     Member,
     Options,
@@ -234,6 +236,7 @@ class _Describer:
             has_room=kind is ClassKind.RECORD and _has_room(cls),
             has_extra=allows_extra(cls),
             private=sorted(each.name for each in private_fields_of(cls)),
+            equality=equality_of(cls) if kind is ClassKind.RECORD else Equality.FIELDS,
         )
 
     def _field(self, field: RecordField) -> Field:
@@ -245,6 +248,7 @@ class _Describer:
             label="" if field.name == field.stored_name else field.name,
             retired=_retired(field.annotation),
             is_optional=mark is NotRequired or (is_listed and mark is not Required),
+            is_compared=field.name not in ignored_fields(self._owner),
         )
 
     def _members(self, cls: Any) -> Iterator[tuple[str, Member]]:
@@ -253,7 +257,11 @@ class _Describer:
             if since.get(name, 1) <= self._version:
                 is_saved = member.value is not None and type(member.value) in ATOMS
                 value = repr(member.value) if is_saved else ""
-                yield renamed.get(name, name), Member(value, name if name in renamed else "")
+                label, key = (
+                    name if name in renamed else "",
+                    "" if is_saved else compares_as(name, member),
+                )
+                yield renamed.get(name, name), Member(value, label, key)
 
     def _tag(self, cls: Any) -> str:
         if (cls := _generic_of(cls)) not in self._tags:

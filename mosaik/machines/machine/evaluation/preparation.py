@@ -9,12 +9,13 @@ It works on a draft while commands wait, and its effects appear together with th
 3. Small indexes are built. Sweeps are started for large ones, and for retired values in large attributes.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import AbstractContextManager, closing
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from mosaik.encoding.records import retired_of
+from mosaik.errors import DuplicateKey
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.row_schema import RowSchema
@@ -39,7 +40,7 @@ from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
-from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
+from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete, outdated_indexes
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.sweeps import planning
 from mosaik.machines.machine.sweeps.backfills import complete_backfills
@@ -116,6 +117,7 @@ class Preparation:
         if is_other and (refusals := contradicted_defaults(self._definition, old, rows.heads)):
             raise RowDoesNotFit(describe_refusals(refusals))
         self._prepare_tasks()
+        outdated = set[str]() if is_other else outdated_indexes(self._indexes, rows)
         # `migrate` may still read an index that its version retires.
         self._keep_only(self._final.indexes)
         state, check = self._definition.state, self._budget.check
@@ -134,7 +136,7 @@ class Preparation:
             is_pending = has_pending_arguments(record)
             self._add(clear_marks(rows, self._schema, has_pending_arguments=is_pending))
         self._add(planning.start_sweeps(rows, deletions, self._hooks.context.time_ms))
-        self._build_indexes()
+        self._build_indexes(outdated)
         return self._effects
 
     def _add(self, changes: list[Change]) -> None:
@@ -228,8 +230,20 @@ class Preparation:
         self._add(drop_obsolete(indexes, self._rows))
         self._add(planning.end_index_sweeps(self._rows, indexes))
 
-    def _build_indexes(self) -> None:
-        sweeps = planning.index_sweeps(self._rows, self._indexes)
+    def _build_indexes(self, outdated: set[str]) -> None:
+        """An `outdated` index is in force already, so a row that it cannot hold must not stop the group.
+
+        Its sweep names that row in the status, and waits for a command to repair it.
+        """
+        try:
+            self._start_builds(())
+        except (DuplicateKey, TypeError):
+            if not outdated:
+                raise
+            self._start_builds(outdated)
+
+    def _start_builds(self, in_slices: Container[str]) -> None:
+        sweeps = planning.index_sweeps(self._rows, self._indexes, in_slices)
         self._add(planning.start_sweeps(self._rows, sweeps.values(), self._hooks.context.time_ms))
         small = self._indexes.keys() - sweeps.keys()
         with closing(self._final_transaction()) as builder:

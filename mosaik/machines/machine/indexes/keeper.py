@@ -168,6 +168,12 @@ def is_complete(index: DeclaredIndex, rows: Rows) -> bool:
     return rows.heads.get(_BUILT + index.name) == (VALUE, index.text)
 
 
+def outdated_indexes(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> set[str]:
+    """Name those indexes that were built under another text."""
+    built = (it for name, it in indexes.items() if _BUILT + name in rows.heads)
+    return {it.name for it in built if not is_complete(it, rows)}
+
+
 def drop_obsolete(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> list[Change]:
     """Return the changes that remove each built index that is not among these."""
     built = {name.removeprefix(_BUILT) for name in rows.heads if name.startswith(_BUILT)}

@@ -1,6 +1,6 @@
 """The sweeps that a new record starts and ends, and those for which it must wait."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 import msgspec
 
@@ -26,14 +26,18 @@ from mosaik.schema.conversions import new_tables
 from mosaik.schema.recorded import read_record, structure_of
 
 
-def index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> dict[str, Sweep]:
-    """Return a sweep for each of these indexes that has one already, or needs one."""
+def index_sweeps(
+    rows: Rows, indexes: Mapping[str, DeclaredIndex], in_slices: Container[str]
+) -> dict[str, Sweep]:
+    """Return a sweep for each of these indexes that has one already, or needs one, or is `in_slices`."""
     sweeps: dict[str, Sweep] = {}
     for name, index in indexes.items():
         source = index.definition.source
         if running := find_sweep(rows, own_key(SweepKind.INDEX, name)):
             sweeps[name] = running
-        elif not is_complete(index, rows) and needs_slices(rows, source):
+        elif not is_complete(index, rows) and (
+            needs_slices(rows, source) or (name in in_slices and source in rows.collections)
+        ):
             total = rows.collections[source].count
             sweeps[name] = Sweep(SweepKind.INDEX, name, source, total, definition=index.text)
     return sweeps
