@@ -290,19 +290,21 @@ def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
     if default is attr.NOTHING or needs_instance:
         return RecordField(attribute.name, annotation)
 
-    def convert(value: Any) -> Any:
-        """Apply the converter, which attrs does to a default too."""
-        if converter is None:
-            return value
-        if not hasattr(converter, "takes_field"):  # a function, not an `attrs.Converter`
-            return converter(value)
-        return converter.converter(value, *([attribute] if converter.takes_field else []))
+    is_factory = isinstance(default, attr.Factory)
+    if converter is None and not is_factory:
+        return RecordField(attribute.name, annotation, default)
+    factory = default.factory if is_factory else partial(copy.deepcopy, default)
+    if hasattr(converter, "takes_field"):  # an `attrs.Converter`, not a function
+        given = [attribute] if converter.takes_field else []
+        factory = partial(_converted, converter.converter, factory, *given)
+    elif converter is not None:
+        factory = partial(_converted, converter, factory)
+    return RecordField(attribute.name, annotation, factory=factory)
 
-    if isinstance(default, attr.Factory):
-        return RecordField(attribute.name, annotation, factory=lambda: convert(default.factory()))
-    if converter is not None:
-        return RecordField(attribute.name, annotation, factory=lambda: convert(default))
-    return RecordField(attribute.name, annotation, default)
+
+def _converted(converter: Callable[..., Any], factory: Callable[[], Any], *arguments: Any) -> Any:
+    """Apply a converter, which attrs does to a default too."""
+    return converter(factory(), *arguments)
 
 
 def _model_fields(cls: Any) -> Iterator[RecordField]:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, Final
 
+from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import RecordField, fields_of
 from mosaik.encoding.schema import described_fields
 from mosaik.errors import MosaikError
@@ -70,7 +71,7 @@ def _describe_arguments(handlers: Iterable[Handler], version: int) -> Iterator[t
 
 def _describe_field(field: RecordField) -> Any:
     try:
-        default = field.fixed_default()
+        default = constant_default(field)
     except TypeError:
         return "(varies)"
     return _describe(Classes([field.annotation], drop_factories=True, omits_since=False), default)

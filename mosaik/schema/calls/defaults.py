@@ -9,6 +9,7 @@ from msgspec import UNSET
 
 from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import UNVERSIONED, fields_of
 from mosaik.encoding.schema import describe_schema, described_fields
 from mosaik.encoding.wire_type import EXTRA_FIELDS, extended, omitted_tags, without_tags
@@ -66,7 +67,9 @@ def encoded_field_default(call: Any, cls: Any, name: str) -> bytes:
     for field in fields_of(cls):
         if field.name == name and field.default is not UNSET:
             with suppress(TypeError, CodecError):
-                default = field.fixed_default()
+                # No call depends on the default of a retired field.
+                is_retired = field.retired == UNVERSIONED
+                default = field.fixed_default() if is_retired else constant_default(field)
                 codec = Codec[Any](without_tags(extended(field.annotation), omitted_tags(call)))
                 # Decoding gives the value as a command sees it, such as 0.0 for a float that is written as 0.
                 return codec.encode_canonical(codec.decode(codec.encode(default)), keep_zones=True)

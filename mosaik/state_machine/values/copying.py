@@ -5,7 +5,6 @@ process has already loaded. A name from a peer or a snapshot therefore imports n
 kind of class. `mosaik.state_machine.values.result_codec` encodes rejections with these functions.
 """
 
-import inspect
 from collections.abc import Iterable, Iterator, MappingView, Sequence
 from contextlib import suppress
 from copy import deepcopy
@@ -13,9 +12,6 @@ from functools import partial
 from types import MappingProxyType, MethodType
 from typing import Any, Final, get_type_hints
 
-from msgspec import NODEFAULT
-
-from mosaik.encoding.records import RecordField
 from mosaik.errors import ERROR_RESULTS, CodecError, CommandFailed, ErrorResult, Rejected
 from mosaik.state_machine.values.classes import require_storable
 from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
@@ -157,23 +153,6 @@ def _subclasses(cls: type[ErrorResult]) -> Iterator[type[ErrorResult]]:
     for each in cls.__subclasses__():
         yield each
         yield from _subclasses(each)
-
-
-def rejection_fields(cls: type[ErrorResult]) -> list[RecordField]:
-    """Return the encodable attributes that a class annotates, and those of its `__init__`'s parameters."""
-    parameters = inspect.signature(cls.__init__).parameters
-    defaults = {name: it.default for name, it in parameters.items() if it.default is not it.empty}
-    hints: dict[str, Any] = {}
-    for annotated in (cls.__init__, cls):
-        with suppress(NameError, TypeError):
-            hints |= get_type_hints(annotated, include_extras=True)
-    fields: list[RecordField] = []
-    for name in sorted(hints.keys() - {"return"}):
-        with suppress(CodecError):
-            require_storable(hints[name])
-            default = defaults.get(name, getattr(cls, name, NODEFAULT))
-            fields.append(RecordField(name, hints[name], default))
-    return fields
 
 
 def declared_types(cls: type[ErrorResult]) -> list[Any]:

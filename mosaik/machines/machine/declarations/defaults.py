@@ -9,7 +9,8 @@ from collections.abc import Container, Mapping, Set
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from mosaik.encoding.records import RecordField
+from mosaik.encoding.constant_defaults import constant_default
+from mosaik.encoding.records import NEVER, RecordField
 from mosaik.schema.change import SchemaChange
 
 
@@ -49,7 +50,8 @@ class Defaults(NamedTuple):
                 f"{cls.__name__}.{field.name} has its earlier default, which this code does not "
                 "allow. Declare that again, until a command or migrate() has replaced such values"
             )
-        return field.fixed_default()
+        # No value depends on the default of a retired field.
+        return constant_default(field) if field.retired == NEVER else field.fixed_default()
 
 
 #: The defaults without a record.

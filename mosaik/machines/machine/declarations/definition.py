@@ -34,7 +34,7 @@ from mosaik.machines.machine.declarations.annotations import (
 )
 from mosaik.machines.machine.declarations.backfills import Backfill, BackfillMethod
 from mosaik.machines.machine.declarations.describe import Described, Signature, describe
-from mosaik.machines.machine.declarations.listed import Listed
+from mosaik.machines.machine.declarations.listed import Listed, require_describable
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.row_schema import RowSchema, bind
@@ -171,6 +171,8 @@ class Definition:
         self.rejections: Final[tuple[type[Rejected], ...]] = tuple(
             dict.fromkeys(each for own in listed.values() for each in own.rejections)
         )
+        for each in self.rejections:
+            require_describable(each)
         self.tasks: Final = tasks
         self.task_handlers: Final[dict[type, Handler]] = {}
         #: By a task's name, what passes an error and a call to its `on_failure`.

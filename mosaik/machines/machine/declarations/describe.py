@@ -78,7 +78,7 @@ from mosaik.schema.model import (
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state_machine.values.classes import declared_by, decode_header, home_of, name_of
-from mosaik.state_machine.values.copying import rejection_fields
+from mosaik.state_machine.values.rejections import rejection_fields
 from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
 
 _STANDARD: Final = frozenset((*ATOMS, *FROZEN_DICTS, *(each.cls for each in STANDARD.values())))
@@ -223,7 +223,7 @@ class _Describer:
         has_fields = kind in (ClassKind.RECORD, ClassKind.TYPED_DICT)
         fields = bound_fields(cls) if has_fields else []
         if kind is ClassKind.REJECTION:
-            fields = rejection_fields(cls)
+            fields = [*rejection_fields(cls)]
         fields = sorted(fields, key=lambda it: it.stored_name)
         tags = self._state.tags if cls in self._state.tags else self.declared
         return Class(

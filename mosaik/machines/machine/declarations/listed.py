@@ -4,7 +4,12 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple, TypeVar, cast, get_origin
 
 from mosaik.encoding.annotations import unaliased
+from mosaik.encoding.records import NEVER
+from mosaik.encoding.stored_names import require_distinct
 from mosaik.errors import ConfigError, Rejected
+from mosaik.machines.machine.declarations.annotations import require_supported
+from mosaik.state_machine.values.classes import require_storable
+from mosaik.state_machine.values.rejections import rejection_fields
 
 
 class Listed(NamedTuple):
@@ -25,6 +30,22 @@ def read_listed(owner: str, events: object, rejections: object) -> Listed:
         if not (isinstance(each, type) and issubclass(each, Rejected)):
             raise ConfigError(f"{owner}: rejections= takes subclasses of Rejected, not {each!r}")
     return listed
+
+
+def require_describable(rejection: type[Rejected]) -> None:
+    """Raise `ConfigError` unless all attributes of a listed rejection can be encoded."""
+    name = rejection.__name__
+    try:
+        fields = rejection_fields(rejection)
+        require_distinct(name, {each.name: each.stored_name for each in fields})
+    except NameError as error:
+        raise ConfigError(f"{error}; define the names that {name} uses at module level") from error
+    except TypeError as error:
+        raise ConfigError(str(error)) from error
+    for each in fields:
+        require_supported(each.annotation, f"{name}.{each.name}", require_storable)
+        if each.retired < NEVER and not each.has_default:
+            raise ConfigError(f"{name}.{each.name} is retired, so give it a default")
 
 
 def _items(owner: str, keyword: str, given: Any) -> tuple[Any, ...]:

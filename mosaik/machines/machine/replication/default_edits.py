@@ -4,6 +4,7 @@ import reprlib
 from collections.abc import Iterator
 from typing import Any
 
+from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import RecordField, fields_of, private_fields_of
 from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.definition import Definition
@@ -17,7 +18,8 @@ from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.state_machine.values.classes import Classes
-from mosaik.state_machine.values.copying import copy_value, rejection_fields
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.rejections import rejection_fields
 
 
 def default_flaw(definition: Definition, tag: str, name: str) -> str:
@@ -28,7 +30,7 @@ def default_flaw(definition: Definition, tag: str, name: str) -> str:
     if not field.has_default:
         return "it has no default"
     if not _is_fixed(field):
-        return "its default varies"
+        return "its default may vary"
     classes = definition.state.classes_for(None)
     if cls not in definition.state.tags:
         classes.declare(definition.tags)
@@ -66,7 +68,7 @@ def _encode(classes: Classes, value: Any) -> bytes:
 
 def _is_fixed(field: RecordField) -> bool:
     try:
-        field.fixed_default()
+        constant_default(field)
     except TypeError:
         return False
     return True

@@ -1,0 +1,45 @@
+"""The attributes of a `Rejected`, which a `Machine` describes as it does the fields of a record."""
+
+import dataclasses
+import inspect
+from collections.abc import Iterator
+from functools import lru_cache
+from types import MemberDescriptorType, SimpleNamespace
+from typing import Any, ClassVar, get_type_hints
+
+from msgspec import NODEFAULT
+
+from mosaik.encoding.annotations import class_in
+from mosaik.encoding.records import RecordField, fields_of
+
+
+@lru_cache(maxsize=1024)
+def rejection_fields(cls: Any) -> tuple[RecordField, ...]:
+    """Return the attributes that a class of rejections declares.
+
+    Those are the annotations in its body and in those of its bases, and the annotated parameters of an
+    `__init__` that it assigns under their own names. An annotation with an undefined name raises `NameError`.
+    """
+    fields = {each.name: each for base in reversed(cls.__mro__) for each in _assigned(base)}
+    for name, annotation in get_type_hints(cls, include_extras=True).items():
+        if class_in(annotation) is not ClassVar and not name.startswith("__"):
+            default = getattr(cls, name, NODEFAULT)
+            if default is NODEFAULT or isinstance(default, MemberDescriptorType | property):
+                default = fields[name].default if name in fields else NODEFAULT
+            fields[name] = RecordField(name, annotation, default)
+    if dataclasses.is_dataclass(cls):
+        fields |= {each.name: each for each in fields_of(cls)}
+    return tuple(fields.values())
+
+
+def _assigned(cls: type) -> Iterator[RecordField]:
+    init = vars(cls).get("__init__")
+    if not inspect.isfunction(init) or "__dataclass_fields__" in vars(cls):
+        return
+    for name, parameter in inspect.signature(init).parameters.items():
+        if parameter.annotation is not parameter.empty and name in init.__code__.co_names:
+            # The other parameters may have types that only a type checker knows.
+            holder = SimpleNamespace(__annotations__={name: parameter.annotation})
+            annotation = get_type_hints(holder, init.__globals__, include_extras=True)[name]
+            default = NODEFAULT if parameter.default is parameter.empty else parameter.default
+            yield RecordField(name, annotation, default)
