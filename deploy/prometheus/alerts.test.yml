@@ -149,6 +149,22 @@ tests:
               summary: "A member is unreachable or unhealthy, as seen by a"
               description: "That holds back the next release. `mosaik status` names the member; start, repair or remove it."
 
+  - name: MosaikCallsRefused
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="calls_refused",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="calls_refused",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikCallsRefused
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: calls_refused, severity: critical}
+            exp_annotations:
+              summary: "A deployment makes calls fail on a (calls_refused)"
+              description: "`mosaik status` says why. Finish the deployment and run `mosaik upgrade`, or deploy code that fits the data."
+
   - name: MosaikUpgradeFailed
     interval: 15s
     input_series:

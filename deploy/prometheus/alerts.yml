@@ -83,6 +83,14 @@ groups:
           summary: "A member is unreachable or unhealthy, as seen by {{ $labels.instance }}"
           description: "That holds back the next release. `mosaik status` names the member; start, repair or remove it."
 
+      - alert: MosaikCallsRefused
+        expr: mosaik_problems{code=~"calls_refused|code_cannot_read"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A deployment makes calls fail on {{ $labels.instance }} ({{ $labels.code }})"
+          description: "`mosaik status` says why. Finish the deployment and run `mosaik upgrade`, or deploy code that fits the data."
+
       - alert: MosaikUpgradeFailed
         expr: mosaik_problems{code=~"migration_failed|schema_failed"} > 0
         for: 1m
@@ -93,7 +101,7 @@ groups:
           description: "The old one stays in force. Deploy a fix, or correct the data and run `mosaik upgrade`."
 
       - alert: MosaikUpgradeStuck
-        expr: mosaik_problems{code=~"schemas_differ|migrating|safe_mode|code_changed"} > 0
+        expr: mosaik_problems{code=~"calls_waiting|schemas_differ|migrating|safe_mode|code_changed"} > 0
         for: 15m
         labels:
           severity: warning

@@ -663,6 +663,11 @@ async def fetch_schema(operator: Operator, commands: Iterable[str]) -> RecordedS
     return await operator._change(operations.GetSchema(tuple(commands)), RecordedSchema)  # pyright: ignore[reportPrivateUsage]
 
 
+async def fetch_misfit(operator: Operator, declaration: bytes) -> str:
+    """Name a row that the code with this encoded declaration cannot read, or return ""."""
+    return await operator._change(operations.CheckRows(declaration), str)  # pyright: ignore[reportPrivateUsage]
+
+
 async def find_groups(operator: Operator, member: str | None) -> list[Digest]:
     """Return the ids of all groups with the operator's key, for ``mosaik backup --all-groups``."""
     groups = operator._groups  # pyright: ignore[reportPrivateUsage]

@@ -172,12 +172,14 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
 class TransferLeadership(msgspec.Struct, frozen=True):
     """A request to transfer leadership to `peer`, or to the best voter. The result is `Done` or `Refused`.
 
-    With `pin`, the new leader is pinned; see `raft.transfer`.
+    With `pin`, the new leader is pinned; see `raft.transfer`. Without a `peer`, voters with lower
+    `handicaps` are preferred. Those are by peer, and 0 if missing.
     """
 
     token: int
     peer: bytes | None = None
     pin: bool = False
+    handicaps: dict[bytes, int] = {}
 
 
 class Leave(msgspec.Struct, frozen=True):

@@ -26,13 +26,13 @@ from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import BorrowedGroup, Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_uses import KeyUse
+from mosaik.groups.leadership import LeaderMover
 from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_groups
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.groups.spreading import LeaderSpreader
 from mosaik.groups.status.roster import Roster
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.isolation import warn_of_ignored_context
@@ -83,7 +83,7 @@ class Groups:
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
         self._peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
-        self._spreader = LeaderSpreader(self._active.values)
+        self._mover = LeaderMover(self._active.values)
         self._closed = False
         node.accept(CLIENT_PROTOCOL, self._clients.accept)
         node.accept(OPERATOR_PROTOCOL, self._clients.accept)
@@ -163,7 +163,7 @@ class Groups:
             self._roster.add(running)
             self._list_keys(config.group_id)
             config.keys.watch(partial(self._list_keys, config.group_id))
-            self._spreader.on_joined()
+            self._mover.on_joined(running)
         else:
             _require_same(running, config, machine, storage)
         return Group(running)
@@ -236,7 +236,7 @@ class Groups:
         if not any(running.host.leader.task_runner for running in self._active.values()):
             self._acceptor.close()  # Otherwise a member may reconnect during the wait for tasks.
         try:
-            await self._spreader.close()
+            await self._mover.close()
             reason = "its network was closed"
             await asyncio.gather(*(closing.close(each, reason) for each in self._active.values()))
         finally:

@@ -286,7 +286,7 @@ def _describe_result(effects: CommandEffects, classes: StandIns) -> str:
     encoded = effects.result
     if not isinstance(encoded, bytes):
         return repr(encoded)
-    if effects.status is CommandStatus.TOO_NEW:
+    if effects.status in (CommandStatus.TOO_NEW, CommandStatus.DEFERRED):
         return encoded.decode()
     result = _results.decode(encoded)
     if isinstance(result, UnavailableResult):  # It holds a class of the application.

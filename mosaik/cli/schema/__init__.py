@@ -12,13 +12,21 @@ from mosaik.cli.cluster.connection import Exit, connection_options, with_operato
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_error, print_result, print_warning, printable
-from mosaik.cli.schema.check import compare_with_file, compare_with_group, removed_commands
+from mosaik.cli.schema.check import (
+    compare_with_file,
+    compare_with_group,
+    judge_rows,
+    removed_commands,
+)
 from mosaik.cli.schema.file import describe_machine, format_file, read_file
-from mosaik.client.operator import Operator, fetch_schema
+from mosaik.client.operator import Operator, fetch_misfit, fetch_schema
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.machine.kind_choice import kind_of
+from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.recorded import with_defaults
 from mosaik.state_machine.protocol.factory import create_machine
 
 #: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
@@ -63,7 +71,7 @@ def check(machine: str, against: Path | None, as_json: bool, **connection: Any) 
 
     A change is free, an addition that can be used once every member has it, possible if the stored data fits,
     or needs a mark, without which a node refuses the code. Only a file has the queries, and only a group has
-    timers, pending tasks and attributes with data. No stored value is read.
+    timers, pending tasks and rows. If a change needs data that fits, a member checks the rows.
 
     Exits with status 0 if the code can be deployed, 1 if not, and another if nothing could be compared.
     """
@@ -109,7 +117,13 @@ async def fetch_changes(operator: Operator, kind: MachineKind) -> list[SchemaCha
     # Looking for timers and tasks reads all of them, so ask for that only if it matters.
     if removed := removed_commands(kind, recorded.record):
         recorded = await fetch_schema(operator, removed)
-    return compare_with_group(kind, recorded)
+    changes = compare_with_group(kind, recorded)
+    verdicts, declaration = {each.verdict for each in changes}, kind.code.declaration
+    if declaration is None or Verdict.NARROWING not in verdicts or Verdict.NEEDS_MARK in verdicts:
+        return changes
+    encoded = machine_record_codec.encode(with_defaults(declaration, EncodedDefaults()))
+    misfit = await fetch_misfit(operator, encoded)
+    return [*changes, judge_rows(misfit, migrates=kind.code.version > recorded.record.version)]
 
 
 def _format_change(change: SchemaChange) -> str:

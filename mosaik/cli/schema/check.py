@@ -65,6 +65,21 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
     return _by_verdict(changes)
 
 
+def judge_rows(misfit: str, *, migrates: bool) -> SchemaChange:
+    """Return the answer to "if data fits", given the first row that does not fit, or ""."""
+    if not misfit:
+        return SchemaChange(Verdict.NARROWING, "the rows were checked, and all of them fit now")
+    text = f"{misfit}, which this code does not allow"
+    if migrates:
+        advice = "migrate() must convert such values. Until then, calls that read them fail"
+        return SchemaChange(Verdict.NARROWING, text, advice)
+    return needs_mark(
+        text,
+        "Change such rows with a command before you deploy. Or keep the wider type in this release, "
+        "and convert them in migrate()",
+    )
+
+
 def _refuse_undeclared(
     prefix: str, schema: RowSchema, stored: list[str]
 ) -> Iterator[tuple[str, SchemaChange]]:

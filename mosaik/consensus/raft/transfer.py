@@ -4,9 +4,10 @@ The leader stops accepting commands, waits until the target's log matches its ow
 the target has not taken over within an election timeout, the leader resumes normal operation.
 
 A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or a
-bond with one of them forms or ends. The core only keeps that record, for `mosaik.groups.spreading`.
+bond with one of them forms or ends. The core only keeps that record, for `mosaik.groups.leadership`.
 """
 
+from collections.abc import Mapping
 from math import inf
 from typing import Final
 
@@ -26,7 +27,7 @@ def on_transfer(core: Core, request: TransferLeadership) -> None:
     if not core.is_leader:
         core.respond(Refused(request.token, core.leader_id, "this replica is not the leader"))
         return
-    target = choose_target(core, request.peer)
+    target = choose_target(core, request.peer, request.handicaps)
     if target is None:
         core.respond(Refused(request.token, core.me, "no other voter can be reached"))
         return
@@ -36,12 +37,14 @@ def on_transfer(core: Core, request: TransferLeadership) -> None:
     start(core, target, pin=request.pin)
 
 
-def choose_target(core: Core, peer: bytes | None = None) -> Replica | None:
+def choose_target(
+    core: Core, peer: bytes | None = None, handicaps: Mapping[bytes, int] | None = None
+) -> Replica | None:
     """Return the voter of ``peer``, or else the best target. Return None if no target is reachable.
 
-    Voters are ranked by how long ago a transfer to them failed, then by reluctance, then by match index.
+    Voters are ranked by how long ago a transfer to them failed, then by handicap, reluctance and match index.
     """
-    best: tuple[float, bool, int] | None = None
+    best: tuple[float, int, bool, int] | None = None
     target: Replica | None = None
     since = core.now - core.parameters.election_timeout
     for member in core.configuration.members:
@@ -55,7 +58,13 @@ def choose_target(core: Core, peer: bytes | None = None) -> Replica | None:
         # other choice, though.
         if peer is None and _is_leaving(core, replica) and core.is_voter:
             continue
-        rank = (-_last_failure(core, replica), member.reluctance <= 1, progress.match_index)
+        handicap = handicaps.get(replica.peer, 0) if handicaps else 0
+        rank = (
+            -_last_failure(core, replica),
+            -handicap,
+            member.reluctance <= 1,
+            progress.match_index,
+        )
         if best is None or rank > best:
             best, target = rank, replica
     return target

@@ -14,6 +14,7 @@ from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.bonds.wire import (
     BondMessage,
+    Fit,
     Goodbye,
     MachineInfo,
     PeerBonded,
@@ -66,6 +67,8 @@ class Bond(interface.Bond):
         #: Why an upgrade has failed, as this node has last told the peer, and as the peer has told it.
         self.announced_failure = ""
         self.peer_failure = ""
+        #: Likewise for the fit of the code.
+        self.announced_fit = self.peer_fit = Fit.EXACT
         self._shared = shared
         shared.monitor(link, self, config)
 

@@ -1,5 +1,6 @@
 """The messages of the bond protocol. Tags and field order are part of the wire format."""
 
+from enum import IntEnum
 from typing import Annotated, Final
 
 import msgspec
@@ -292,6 +293,24 @@ class UpgradeFailure(_Message, frozen=True, tag=33):
     summary: Annotated[str, Meta(max_length=4096)]
 
 
+class Fit(IntEnum):
+    """How well a member's code suits the schema in force and the data. Lower is better."""
+
+    EXACT = 0
+    #: It lacks a part of the schema that no row needs.
+    NARROWER = 1
+    #: It has something that is not in force, which its commands may need.
+    NEEDS_ADDITION = 2
+    #: It cannot read some row, or has yet to find out.
+    UNREADABLE = 3
+
+
+class CodeFit(_Message, frozen=True, tag=34):
+    """The `Fit` of the sender's code. Until the first such message on a bond, it is exact."""
+
+    fit: Fit
+
+
 class Declaration(_Message, frozen=True, tag=32):
     """The schema of the sender's code, as the encoded `MachineRecord` with which it would start a group.
 
@@ -338,6 +357,8 @@ class StatusReply(_Message, frozen=True, tag=41):
     draining: bool = False
     #: Some of the sender's groups and streams that keep a rotation of the key from being finished.
     old_key_uses: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
+    #: True while the sender restores its state or does its part of a purge, and so should not lead.
+    is_busy: bool = False
 
 
 class DrainTasks(_Message, frozen=True, tag=42):
@@ -379,6 +400,7 @@ BondMessage = (
     | UpgradeRequest
     | UpgradeReply
     | UpgradeFailure
+    | CodeFit
     | Declaration
     | SnapshotMessage
     | SnapshotPoint

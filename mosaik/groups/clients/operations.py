@@ -31,7 +31,7 @@ from mosaik.groups.runtime.changes import (
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
 from mosaik.groups.runtime.purge.progress import PurgeReport, begin_purge, report_purge
-from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
+from mosaik.groups.runtime.recorded_schema import RecordedSchema, find_misfit, read_schema
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.tasks import (
     cancel_tasks,
@@ -213,6 +213,17 @@ class GetSchema(_Operation, frozen=True, tag=9):
         return await read_schema(running, self.commands)
 
 
+class CheckRows(_Operation, frozen=True, tag=40):
+    """Name a row that the code with this declaration cannot read."""
+
+    declaration: bytes
+
+    is_read: ClassVar[bool] = True
+
+    async def run(self, running: RunningGroup) -> str:
+        return await find_misfit(running, self.declaration)
+
+
 class ListTasks(_Operation, frozen=True, tag=24):
     """List the first tasks of a `Machine` that match."""
 
@@ -322,6 +333,7 @@ ForCredentials = (
     | CancelTimer
     | RetryTimer
     | GetSchema
+    | CheckRows
     | ListTasks
     | RetryTasks
     | CancelTasks

@@ -229,7 +229,7 @@ class CommandCounts:
         if (counts := self.by_name.get(name)) is None:
             name = name if len(self.by_name) < _MAX_NAMES else "@other"
             counts = self.by_name.setdefault(name, {"succeeded": 0, "rejected": 0, "failed": 0})
-        counts[outcome] += number
+        counts[outcome] = counts.get(outcome, 0) + number
 
 
 class Activity:

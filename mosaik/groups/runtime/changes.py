@@ -60,10 +60,14 @@ async def remove(running: RunningGroup, peer: bytes) -> None:
 
 async def transfer(running: RunningGroup, peer: bytes | None) -> None:
     """Transfer leadership to ``peer``, or to a voter of the core's choice."""
+
+    def request(token: int) -> TransferLeadership:
+        if peer is None:
+            return running.port.transfer_to_best(token, pin=True)
+        return TransferLeadership(token, peer, pin=True)
+
     async with running.task_drain.before_transfer():
-        await _request_change(
-            running, lambda token: TransferLeadership(token, peer, pin=True), "transfer_leadership"
-        )
+        await _request_change(running, request, "transfer_leadership")
 
 
 async def upgrade(running: RunningGroup) -> int:

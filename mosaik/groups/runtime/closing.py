@@ -140,7 +140,7 @@ async def _release_role(running: RunningGroup) -> None:
         # voter needs no bond for that, but may wait for a restarting durable successor.
         await _try_change(running, Leave, alone=view.is_leader and not others)
     elif view.is_leader and others:
-        await _try_change(running, TransferLeadership, alone=False)
+        await _try_change(running, running.port.transfer_to_best, alone=False)
 
 
 async def _try_change(

@@ -1,13 +1,16 @@
-"""The schema in force, as ``mosaik schema check`` gets it from a member."""
+"""What ``mosaik schema check`` gets from a member: the schema in force, and a check of the rows."""
 
+import asyncio
 from collections.abc import Collection
 
 import msgspec
 
 from mosaik.errors import GroupError
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.versions.fitness import run_slice
 from mosaik.groups.runtime.timers import catch_up
-from mosaik.primitives.machine_record import MachineRecord, Schema
+from mosaik.primitives.machine_record import MachineRecord, Schema, machine_record_codec
+from mosaik.schema.recorded import require_well_formed
 
 
 class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
@@ -25,6 +28,22 @@ class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
     earlier: tuple[Schema, ...] = ()
     holders: dict[str, str] = {}
     stored: list[str] = []
+
+
+async def find_misfit(running: RunningGroup, declaration: bytes) -> str:
+    """Name a row that other code cannot read, or return "". ``declaration`` is its encoded record."""
+    code = machine_record_codec.decode(declaration)
+    require_well_formed(code)
+    await catch_up(running)
+    applier = running.host.applier
+    if (search := applier.code.search_rows(applier.machine_record, code)) is None:
+        return ""
+    steps = search.steps()
+    while not applier.isolation.run(run_slice, steps):
+        await asyncio.sleep(0)
+        if running.has_ended:
+            raise running.terminated()
+    return search.found.text if search.found else ""
 
 
 async def read_schema(running: RunningGroup, commands: Collection[str]) -> RecordedSchema:

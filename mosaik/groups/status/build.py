@@ -165,6 +165,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
         draining=running.state.draining.value,
         old_key_uses=old_key_uses(running),
+        is_busy=running.host.applier.is_rebuilding or running.purger.is_in_turn,
     )
 
 

@@ -20,6 +20,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.machine.sweep_reports import describe_stop
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
+from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.backup_problems import BACKUP_PROBLEMS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
@@ -376,6 +377,24 @@ CATALOG: Final = {
         "The new schema is not in force, because {cause}.",
         "The old schema stays in force. `mosaik upgrade` tries again, and prints the details.",
     ),
+    "code_cannot_read": (
+        "critical",
+        "This node's code cannot read the data: {misfit}. Calls that read such a value fail on this "
+        "node, which leads only if no other voter can.",
+        "Deploy code that allows the value, or replace it with a command. `mosaik schema check` names "
+        "the row.",
+    ),
+    "calls_waiting": (
+        "warning",
+        "Commands that worked before wait for the new schema or another leader: {reason}.",
+        "Finish the deployment. They go on by themselves, unless their timeout ends first.",
+    ),
+    "calls_refused": (
+        "critical",
+        "Calls that worked before fail since a deployment: {reason}.",
+        "Start every member with the new code and run `mosaik upgrade`, which says what it waits for. "
+        "Or deploy the previous code again.",
+    ),
     "schemas_differ": (
         "warning",
         "No change of the schema is recorded until the members agree: {conflict}.",
@@ -429,7 +448,7 @@ CATALOG: Final = {
 }
 
 #: A member that reports one of these does not help the quorum.
-_DISABLING: Final = frozenset(
+DISABLING: Final = frozenset(
     {"ended", "store_unavailable", "disk_full", "store_stalled", "quarantined", "suspect_tail"}
 )
 
@@ -576,7 +595,7 @@ def _backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
-    activation = running.host.activation
+    host, activation = running.host, running.host.activation
     if running.config.consensus.safe_mode:
         yield problem("safe_mode")
     elif failure := activation.failure:
@@ -588,6 +607,13 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         if version or seconds > _BRIEF_WAIT:
             target = f"version {version}" if version else "the new schema"
             yield problem("migrating", target=target, seconds=seconds)
+    # The migration of a newer version may convert the values, and must not hold up its own rollout.
+    if (misfit := host.fitness.misfit) and host.applier.code.version == host.applier.version:
+        yield problem("code_cannot_read", misfit=misfit)
+    if reason := host.deferrals.reason:
+        timeout = EXECUTE_TIMEOUTS * running.settings.forward_timeout
+        code = "calls_refused" if host.deferrals.have_failed(timeout) else "calls_waiting"
+        yield problem(code, reason=reason)
     if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):
         yield problem("schemas_differ", conflict=conflict)
 
@@ -619,8 +645,8 @@ def is_fenced(running: RunningGroup, peer: bytes) -> bool:
 def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:
     """Return True if a member is known to have a problem that keeps it from storing entries."""
     if peer == running.node.peer:
-        return any(each.code in _DISABLING for each in own_problems(running, view))
-    return not _DISABLING.isdisjoint(_reported_codes(running, peer))
+        return any(each.code in DISABLING for each in own_problems(running, view))
+    return not DISABLING.isdisjoint(_reported_codes(running, peer))
 
 
 def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> Iterator[Problem]:
@@ -728,6 +754,8 @@ def _member_problems(
     if peer in report.diverged:
         yield problem("diverged", peer, member=name, index=report.diverged[peer])
     reported = _reported_codes(running, bytes.fromhex(peer))
+    if member.bonded and "calls_refused" in reported:
+        yield problem("calls_refused", peer, reason=f"the status of {name} says why")
     if member.bonded and "code_changed" in reported:
         yield problem("code_changed", peer, member=name)
     if member.bonded and not {"task_hung", "task_delays_node"}.isdisjoint(reported):

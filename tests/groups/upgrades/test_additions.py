@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.consensus.membership import bootstrap
 from mosaik.encoding.codec import PlainCodec
-from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
+from mosaik.errors import ConfigError, GroupMismatch, Offline, OutcomeUnknown, VersionNotInForce
 from mosaik.groups.runtime.machine.versions import activation
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.machines.machine.replication.code import RowsCode
@@ -184,14 +184,15 @@ async def test_addition_waits_until_every_member_runs_the_same(nodes: Nodes) -> 
     with pytest.raises(VersionNotInForce, match=f"{third.peer.short} lacks field Order.note"):
         await first.group.upgrade()
     assert revision(first) == 0
-    with pytest.raises(VersionNotInForce, match=r"Order\.note"):
-        await run(third, STORE_NOTE, key="k")
     await run(second, "self.orders['b'] = Order(2)")
     assert await read(third, "self.limit, self.orders['b']") == "(10, Order(cents=2))"
     assert not await conflict(first)
 
     await third.group.close()  # It may come back with any code.
     await lead(first, nodes)
+    assert revision(first) == 0
+    with pytest.raises((Offline, OutcomeUnknown), match=r"Order\.note"):
+        await first.group.execute(NOTED.run(STORE_NOTE), idempotency_key="k", timeout=0.1)
     assert revision(first) == 0
     await third.start(release(NOTE, attribute("sold: int = 0"))()).when().online()
     await lead(first, nodes)

@@ -11,6 +11,7 @@ from mosaik import IdempotencyConflict, Unknown
 from mosaik.errors import (
     AdditionNotInForce,
     CodecError,
+    CommandFailed,
     ConfigError,
     GroupMismatch,
     VersionNotInForce,
@@ -163,8 +164,10 @@ def test_timer_of_a_new_leader_fires_on_an_old_one() -> None:
     with rollout() as group:
         old, new, _ = group.nodes
         group.deploy(NEW, new, leader=new)
-        _, refused = group.execute(new, NEW.Shop.later("a", False), NEW.Shop.later("b", True))
-        assert_refused(refused, "it schedules the argument Shop.put(urgent)")
+        # The second would schedule an argument that is not in force, so an old leader gets it.
+        outcomes = group.execute(new, NEW.Shop.later("a", False), NEW.Shop.later("b", True))
+        assert isinstance(outcomes[1], CommandFailed)
+        assert group.cluster.leader is not new
         group.deploy(OLD, leader=old)
         group.cluster.run_for(UNTIL_TIMER)
         assert group.calls() == ["a"]

@@ -120,6 +120,7 @@ def checked(harness: Any, new: Any) -> Any:
 def test_check_finds_a_wide_value_that_was_stored_behind_it() -> None:
     harness: Any = filled(WIDE_FAX)
     check = checked(harness, release(FAX))
+    harness.restart(release(WIDE_FAX), rollout=True)  # Only the wider code can store it.
     run(harness, "self.orders['7'] = Order(7, None)")
     with pytest.raises(ConfigError, match=r"orders\['7'\] holds None"):
         check.finish(harness._runner.rows, int)
@@ -216,12 +217,13 @@ async def test_commands_go_on_while_the_leader_checks_the_rows(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await filled_node(nodes, WIDE_FAX)
+    await group.run(node, "self.orders['7'] = Order(7, fax=None)")
     with monkeypatch.context() as patch:
         patch.setattr(Readiness, "_run_slice", Readiness._schedule)  # The check does not advance.
         await node.restart(release(FAX, field("tax: int = 7"))(), auto_upgrade=False)
         upgrade = asyncio.create_task(node.group.upgrade())
         await until(lambda: node.group._running.host.activation.obstacle is not None)
-        await group.run(node, "self.orders['7'] = Order(7, fax=None)")
+        await group.run(node, "self.orders['8'] = Order(-8)")
         report = await node.group.inspect()
         assert report.pending_reason == "the leader is checking the rows"
         assert [(it.kind, it.total) for it in report.sweeps] == [("check", ROWS)]

@@ -107,6 +107,12 @@ class ReferenceSessions:
             self._keys[key] = time_ms
         return is_next
 
+    def take_back(self, header: SessionHeader) -> None:
+        """Free the sequence number and the key of the command that was admitted last."""
+        began, last_used, finished = self._sessions[header.session]
+        self._sessions[header.session] = began, last_used, finished - 1
+        self.release_key(header)
+
     def release_key(self, header: SessionHeader) -> None:
         """Forget the idempotency key, if any, of the command that was admitted last."""
         self._keys.pop(header.key[:KEY_SIZE], None)

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
+from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.primitives.access import access_codec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
@@ -266,6 +267,12 @@ class ReferenceOffice:
             arguments = (command.get(name) for name in Call._fields[:-1])
             call = Call._make((*arguments, command[NAME_FIELD] == "resell"))
             outcome = self._run(entry, call)
+            if header is not None and _is_deferred(entry):
+                self._ledger.counts["commands deferred"] += 1
+                detail = f"{entry} was deferred, but its outcome is {outcome}"
+                self._ledger.require(outcome in (REFUSED, _MISFIT), Property.COMMITTED_RUNS, detail)
+                self._sessions.take_back(header)
+                return
             earlier = self.outcomes[call.request]
             self._ledger.counts["refusals repeated under a key"] += REFUSED in earlier.values()
             self._ledger.counts["failures repeated under a key"] += any(
@@ -439,6 +446,11 @@ def _as_read(state: Contents, defaults: dict[Addition, int], release: Release) -
     waiting = _read(Addition.ATTRIBUTE, state.waiting, defaults, release)
     by_token = tuple(sorted(((it.token, it.number), it.number) for it in state.seats))
     return state._replace(seats=tuple(seats), waiting=waiting, release=release, by_token=by_token)
+
+
+def _is_deferred(entry: Entry[Any]) -> bool:
+    effects = split_effects(entry.payload)[0]
+    return bool(effects) and decode_effects(effects or b"").status is CommandStatus.DEFERRED
 
 
 def _caller_of(entry: Entry[Any]) -> str:

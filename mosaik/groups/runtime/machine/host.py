@@ -8,8 +8,11 @@ from typing import Any, Final, Protocol
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.kind import Hindrance
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
+from mosaik.groups.runtime.machine.versions.deferral import Deferrals
+from mosaik.groups.runtime.machine.versions.fitness import Fitness
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -60,8 +63,14 @@ class MachineHost:
             port.isolation,
         )
         self.gate: Final = VersionGate(port, machine, self.applier)
-        self.leader: Final = self.kind.join(port, self.applier, self._propose, self._query_context)
+        self.leader: Final = self.kind.join(
+            port, self.applier, self._propose, self._query_context, self._defer
+        )
         self.activation: Final = Activation(port, self.applier, self.gate, self.leader)
+        self.fitness: Final = Fitness(port, self.applier)
+        self.deferrals: Final = Deferrals(
+            port, self.applier, self.leader, self.activation, self.fitness
+        )
         self.watchers: Final = Watchers(machine, self._catch_up)
         #: The number of revoked names, so that a revocation can be awaited.
         self.revocations: Final = Watch(0)
@@ -80,6 +89,9 @@ class MachineHost:
 
     def _query_context(self) -> ApplyContext:
         return self.applier.context_at(self._log_time())
+
+    def _defer(self, hindrance: Hindrance, can_wait: bool) -> bool:
+        return self.deferrals.defer(hindrance, can_wait)
 
     def _log_time(self) -> int:
         core = self._port.core
@@ -132,6 +144,7 @@ class MachineHost:
 
     def _on_state_replaced(self) -> None:
         self.leader.on_state_replaced()
+        self.fitness.stop()
         self._publish_readable()
 
     def _publish_readable(self) -> None:
@@ -149,6 +162,7 @@ class MachineHost:
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
         self.applier.stop()
+        self.fitness.stop()
         self.watchers.stop(error)
 
     def _propose(self, command: Any) -> Pending[Any]:

@@ -35,6 +35,17 @@ from mosaik.state_machine.protocol.context import ApplyContext
 Propose = Callable[[Any], asyncio.Future[Any]]
 
 
+class Hindrance(NamedTuple):
+    """Why the leader's code cannot run a command that worked before. The reason quotes no data."""
+
+    reason: str
+    is_unreadable: bool = False
+
+
+#: Gets a hindrance and whether the command can wait, and returns True if it must; see `versions.deferral`.
+Defer = Callable[[Hindrance, bool], bool]
+
+
 class TaskRunner(Protocol):
     """The functions of tasks that run on this node."""
 
@@ -222,6 +233,7 @@ class MachineKind(ReplicaParts, Protocol):
         applier: Applier,
         propose: Propose,
         query_context: Callable[[], ApplyContext],
+        defer: Defer,
     ) -> Leader:
         """Connect the machine to its group. Call it once."""
         ...

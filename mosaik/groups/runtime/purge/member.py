@@ -113,6 +113,12 @@ class Purger:
     def record(self) -> PurgeRecord:
         return self._applier.sessions.purge
 
+    @property
+    def is_in_turn(self) -> bool:
+        """True while this member does its part, for which it gives up the leadership."""
+        holder = self.record.holder
+        return holder is not None and holder.peer == self._port.peer
+
     def is_present(self, peer: bytes) -> bool:
         """Return True if a member could take its turn, by the statuses that were last asked for."""
         if peer == self._port.peer:

@@ -27,7 +27,12 @@ from mosaik.errors import MosaikError, Offline, OutcomeUnknown
 from mosaik.groups.key_conflict import name_generated_fields
 from mosaik.groups.results import result_unavailable
 from mosaik.groups.runtime.machine.idempotency import KeysFull
-from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
+from mosaik.groups.runtime.machine.session_table import (
+    CachedResult,
+    Deferred,
+    SessionTable,
+    Skipped,
+)
 from mosaik.groups.runtime.requests.request import Outcomes, Request
 from mosaik.groups.tracing import TraceTable, numbers_of
 from mosaik.primitives.session_header import SessionId, stamp
@@ -202,8 +207,8 @@ class OwnSession:
                 request.fail(partial(outcomes.error, ()))
         skip = max(0, request.settled - offset - outcomes.start)
         for index, outcome in enumerate(outcomes.results[skip:], outcomes.first + skip):
-            if isinstance(outcome, Skipped):
-                self._on_skipped(execution, has_ended=outcome is Skipped.NO_SESSION)
+            if isinstance(outcome, Skipped | Deferred):
+                self._on_skipped(execution, outcome)
                 break
             if not isinstance(outcome, CachedResult):
                 request.on_applied(index, [outcome])
@@ -216,8 +221,11 @@ class OwnSession:
                 request.on_applied(outcome.applied_at, [outcome.result])
         self._prune()
 
-    def _on_skipped(self, skipped: _Execution, *, has_ended: bool) -> None:
+    def _on_skipped(self, skipped: _Execution, outcome: Skipped | Deferred) -> None:
+        has_ended = outcome is Skipped.NO_SESSION
         reason = "this node's session has expired" if has_ended else "an earlier command failed"
+        if isinstance(outcome, Deferred):
+            reason = str(outcome)
         self._on_failure(skipped, reason, is_unknown=False)
         if has_ended:
             self._forget_id()

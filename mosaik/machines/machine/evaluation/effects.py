@@ -18,6 +18,8 @@ class CommandStatus(IntEnum):
     FAILED = 2
     #: It needs a version that is not in force, and did not run. The result is the message in UTF-8.
     TOO_NEW = 3
+    #: The leader's code cannot run it yet, and its sender repeats it. The result is the reason in UTF-8.
+    DEFERRED = 4
 
 
 class CommandEffects(msgspec.Struct, array_like=True, gc=False):

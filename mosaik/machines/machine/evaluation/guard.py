@@ -14,6 +14,7 @@ from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DEFINE, MOVE, PUT, Change
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.machine.views.access import Access
+from mosaik.schema.change import RowDoesNotFit
 from mosaik.schema.model import Field
 
 
@@ -40,7 +41,7 @@ class SchemaGuard:
             raise access.failure
 
     def require_storable(self, changes: Iterable[Change], access: Access) -> None:
-        """Raise an error if the changes store what the schema in force lacks."""
+        """Raise an error if the changes store what the schema in force or this code lacks."""
         code = self._schema.code
         for name, head, row in self._written(changes, access):
             misfit, field = None, Field()
@@ -49,6 +50,7 @@ class SchemaGuard:
             elif name in self._attributes:
                 misfit, field = Misfit(self._attributes[name].where), code.attributes[name]
             if misfit is None:
+                self._require_declared(name, head, row, access)
                 continue
             if misfit.field is not None:
                 tag, part = misfit.field
@@ -58,6 +60,16 @@ class SchemaGuard:
                     f"{misfit.text} cannot be stored. It is retired, so leave it at its default"
                 )
             raise AdditionNotInForce.of(f"it stores {misfit.text}")
+
+    def _require_declared(self, name: str, head: Head, row: Row | None, access: Access) -> None:
+        """Python does not enforce annotations, but this code could not read such a value again."""
+        if name in self._attributes and (
+            misfit := self._removed.find(name, head, row, access.header)
+        ):
+            raise CodecError(
+                f"{misfit.text} cannot be stored in {self._attributes[name].where}, because this "
+                "code does not allow it. Correct the value or the annotation"
+            )
 
     def _written(
         self, changes: Iterable[Change], access: Access
@@ -78,7 +90,8 @@ class SchemaGuard:
                     )
                 heads[new] = head = rows.heads[old]
                 yield new, head, None
-                leaves = rows.collections[old].scan() if self._added.concerns(new, rows) else ()
+                may_differ = self._added.concerns(new, rows) or self._removed.concerns(new, rows)
+                leaves = rows.collections[old].scan() if may_differ else ()
                 for _, keys, values in leaves:
                     access.check()
                     yield from ((new, head, row) for row in zip(keys, values, strict=True))
@@ -98,8 +111,10 @@ def require_not_omitted(
 
 
 def unreadable(where: str, what: str) -> CodecError:
-    """Return the error for a stored value that is wider than this code's type."""
-    return CodecError(
+    """Return the error for a stored value that is wider than this code's type. Its cause says just that."""
+    error = CodecError(
         f"{where} holds {what}, which this code does not allow. Declare that again, until a command or "
         "migrate() has replaced such values"
     )
+    error.__cause__ = RowDoesNotFit(f"{where} holds {what}")
+    return error

@@ -84,6 +84,7 @@ from mosaik.machines.machine.evaluation.preparation import (
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.row_check import RowCheck
+from mosaik.machines.machine.evaluation.row_names import describe_row
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.task_sequel import TaskEntry
 from mosaik.machines.machine.evaluation.transaction import Transaction, assigned_form
@@ -100,6 +101,7 @@ from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.recorded import structure_of
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -145,6 +147,8 @@ class Runner:
         self._defaults = OF_CODE
         self._has_pending_arguments = False
         self.commands = CommandsInForce(definition, self.record)
+        #: Those of the schema before, if this node has applied one. Otherwise they allow all.
+        self.earlier_commands = self.commands
         self._workspace = Workspace(definition.state)
         #: The workspace of commands, which has the schema of that record.
         self._in_force = self._workspace
@@ -203,6 +207,8 @@ class Runner:
     def enforce(self, record: MachineRecord) -> None:
         """Read rows with the defaults of a record, and let commands write only what it has."""
         state = self.definition.state
+        if structure_of(record) != structure_of(self.record):
+            self.earlier_commands = self.commands
         self.record = record
         self.commands = CommandsInForce(self.definition, record)
         self.schema = schema = self.definition.row_schema(record)
@@ -330,6 +336,11 @@ class Runner:
         """Return the name, the number of rows and the bytes of each attribute that has rows."""
         names = sorted(name for name in self.rows.heads if not name.startswith("@"))
         return [(name, *self.rows.size_of(name)) for name in names]
+
+    def name_row(self, rows: Rows, name: str, where: str, place: Any) -> str:
+        """Do `describe_row` for a fork of the applied rows."""
+        access = Access(rows, self._workspace.codec, _no_limit, is_query=False)
+        return describe_row(access, name, where, place)
 
     def _visible_rows(self) -> Rows:
         return self.rows_with(self._plain) if self._plain else self.rows

@@ -17,6 +17,8 @@ from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.machines.machine.checks.search import MisfitSearch
+from mosaik.machines.machine.declarations.row_schema import bind
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
@@ -158,6 +160,14 @@ class RowsCode(MachineCode):
             return []
         defaults = call_defaults(calls.union, version, own.keys() - recorded.keys())
         return compare_calls(self._name, recorded, own, defaults, in_force)
+
+    def search_rows(self, record: MachineRecord, code: MachineRecord | None) -> MisfitSearch:
+        runner, schema = self._runner, self._definition.row_schema(record)
+        if code is not None and (declared := read_record(code).schema) is not None:
+            recorded = read_record(record)
+            stored = schema.stored if recorded.schema is None else recorded.schema.without_retired()
+            schema = bind(recorded, record.version, stored, declared, {})
+        return MisfitSearch(self._name, schema, lambda: runner.rows, runner.name_row)
 
     def stored_names(self) -> list[str]:
         rows = self._runner.rows

@@ -9,7 +9,7 @@ from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import ReplicaExecutor
-from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.machine.session_table import Deferred, SessionTable
 from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import StagedParts
@@ -20,7 +20,7 @@ from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.state_machine import StateMachine, result_codec_of
 
 #: How the metrics name each `CommandStatus`.
-_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
+_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "deferred")
 
 
 class EffectsExecutor(ReplicaExecutor):
@@ -90,6 +90,8 @@ class EffectsExecutor(ReplicaExecutor):
             if effects.status:  # It has not succeeded.
                 if effects.status is CommandStatus.TOO_NEW:
                     return results or [VersionNotInForce(result.decode())]
+                if effects.status is CommandStatus.DEFERRED:
+                    return results or [Deferred(result.decode())]
                 if effects.status is CommandStatus.FAILED:
                     self._key = b""
             self._runner.apply(effects)

@@ -9,7 +9,7 @@ from mosaik._util.validation import check_key
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import ListedTimer, Propose
+from mosaik.groups.runtime.machine.kind import Defer, ListedTimer, Propose
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.machine.declarations.schedule import (
@@ -93,11 +93,12 @@ class EffectsKind:
         applier: Applier,
         propose: Propose,
         query_context: Callable[[], ApplyContext],
+        defer: Defer,
     ) -> MachineLeader:
         self._runner.join(query_context, lambda: Budget(port.settings.election_timeout))
         self._runner.is_replica = True
         self._runner.node_label = port.node_label
-        return MachineLeader(port, self.machine, self._runner, applier, propose)
+        return MachineLeader(port, self.machine, self._runner, applier, propose, defer)
 
     def schedule(self) -> _Schedule:
         return _Schedule(self._runner)

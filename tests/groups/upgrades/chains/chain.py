@@ -395,7 +395,13 @@ class Chain:
 
         async def execute(target: Any, application: Application) -> Any:
             command = encode(call, application, self._model)
-            reply = await target.execute(command, idempotency_key=call.tag, timeout=_TIMEOUT)
+            try:
+                reply = await target.execute(command, idempotency_key=call.tag, timeout=_TIMEOUT)
+            except (Offline, OutcomeUnknown) as error:
+                if "waits for the new schema" not in str(error):
+                    raise
+                # The rollout cannot go on while this call waits, so it is as good as refused.
+                raise VersionNotInForce(str(error)) from error
             return getattr(reply, "result", reply)
 
         def can_express(features: set[str]) -> bool:

@@ -78,7 +78,9 @@ class Leader:
         )
         self.applier.attach(Mock(entries=self._entries))
         runner.join(lambda: self.applier.context_at(0), Budget)
-        self.evaluator = Evaluator(self.machine, runner, self.applier, lambda run: run(), Mock())
+        self.evaluator = Evaluator(
+            self.machine, runner, self.applier, lambda run: run(), Mock(), Mock(return_value=False)
+        )
         self.log: list[Entry[Any]] = []
         self.term = 0
         self.elect()

@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import Rejected, TaskRun
 from mosaik.errors import AdditionNotInForce
-from mosaik.groups import spreading
+from mosaik.groups import leadership
 from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from tests.groups.upgrades.support import Node, Nodes
@@ -70,12 +70,12 @@ async def purge(nodes: list[Node]) -> None:
 
 
 async def spread(nodes: list[Node]) -> None:
-    running, spreader = nodes[0].group._running, spreading.LeaderSpreader(list)
+    running, mover = nodes[0].group._running, leadership.LeaderMover(list)
     with pytest.MonkeyPatch.context() as patch:
-        returns(spreading._target, running.bonds.get(nodes[1].peer)).plant(patch)
-        returns(spreading._is_ready, True).plant(patch)
-        spreader._is_due(running, 0)
-        await spreader._move(running)
+        returns(leadership._target, running.bonds.get(nodes[1].peer)).plant(patch)
+        returns(leadership._is_ready, True).plant(patch)
+        mover._is_due(running, 0)
+        await mover._move(running)
     assert not nodes[0].group.is_leader
 
 

@@ -6,7 +6,7 @@ from typing import Final
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import ListedTimer, Propose, Schedule
+from mosaik.groups.runtime.machine.kind import Defer, ListedTimer, Propose, Schedule
 from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.replay.leader import ReplayLeader
 from mosaik.groups.runtime.machine.session_table import SessionTable
@@ -36,6 +36,7 @@ class ReplayKind:
         applier: Applier,
         propose: Propose,
         query_context: Callable[[], ApplyContext],
+        defer: Defer,
     ) -> ReplayLeader:
         internals = internals_of(self.machine)
         internals.set_query_context(query_context)

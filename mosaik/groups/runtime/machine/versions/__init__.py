@@ -14,5 +14,7 @@ migrated by the leader alone; see `mosaik.machines.machine.replication.leader.mi
 * `protocol` tells which release of mosaik all members have. The same records hold that.
 * `activation` decides when the leader appends a record, and keeps requests that are too new out of the log.
 * `rollout` tells whether the members declare the same schema, so that its additions can be recorded.
+* `fitness` tells how well this node's code suits the schema in force, and so whether it should lead.
+* `deferral` decides which commands wait for a new schema or another leader.
 * `code` compares the log's records with this node's code.
 """

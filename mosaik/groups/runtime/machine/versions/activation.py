@@ -346,6 +346,15 @@ class Activation:
         record = self._applier.machine_record
         return record.version >= version and not self._code.has_changes(record)
 
+    def is_expected(self, view: View) -> bool:
+        """At the leader, return True if its changes need no operator, but at most the members' restarts."""
+        if self._pending(view) is not None:
+            return True
+        if self.failure or (self.obstacle is not None and self.obstacle.needs_operator):
+            return False
+        bonded = filter(None, self.members(view).values())
+        return self._is_awaited or all(each.auto_upgrade for each in bonded)
+
     def is_current(self, view: View) -> bool:
         """Return True if this node leads, and no record that it has not applied can be in its log."""
         is_caught_up = 0 < view.catch_up_index <= self._applier.applied

@@ -1,7 +1,8 @@
 """The versions that this node's code implements, and their comparison with the log's records."""
 
+from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -25,6 +26,23 @@ from mosaik.primitives.machine_record import (
 )
 from mosaik.schema.change import SchemaChange, addition, needs_mark
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+
+
+class FoundMisfit(NamedTuple):
+    """A stored value that some code cannot read, as in "Shop.orders['a'] holds None in Order.city"."""
+
+    text: str
+    without_key: str
+
+
+class RowSearch(Protocol):
+    """A search for a stored value that some code cannot read. ``found`` is the last result."""
+
+    found: FoundMisfit | None
+
+    def steps(self) -> Iterator[None]:
+        """Search the rows as they are now, one in each step. Skip those that an earlier search passed."""
+        ...
 
 
 class MachineCode:
@@ -113,6 +131,13 @@ class MachineCode:
             text, _, advice = str(error).partition(". ")
             return [needs_mark(text, advice)]
         return [addition(f"version {self.version}")] if self.version > record.version else []
+
+    def search_rows(self, record: MachineRecord, code: MachineRecord | None) -> RowSearch | None:
+        """Return a search of the rows under the record in force, or None if the machine has no rows.
+
+        ``code`` is the `declaration` of the code that should read them, or None for this node's.
+        """
+        return None
 
     def stored_names(self) -> list[str]:
         """Return the names that have rows, and of running deletions. `require_state` judges code by them."""

@@ -24,7 +24,8 @@ reaches the caller from the applied log. Queries, watches and snapshots see only
 entry is lost, the next leader runs the command again: it takes effect once, but may run several times.
 
 **A failure leaves its idempotency key unused**, so a repeat runs again. It does use up its sequence number,
-so one call has one outcome.
+so one call has one outcome. A *deferred* command uses up neither; see
+`mosaik.groups.runtime.machine.versions.deferral`.
 
 **Order.** Batches wait in one queue, and are accepted in parts of one slice each. If one cannot be
 appended, the whole queue is refused, so that nothing overtakes it. The senders then retry.
@@ -50,6 +51,7 @@ from mosaik.consensus import Accepted, Position, Refused, View
 from mosaik.errors import ApplyError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.kind import Defer
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -111,6 +113,7 @@ class Evaluator:
         applier: Applier,
         spawn: Callable[[Callable[[], None]], None],
         on_failed: FailureHandler,
+        defer: Defer,
         traces: TraceTable | None = None,
     ) -> None:
         self._name = type(machine).__name__
@@ -119,7 +122,7 @@ class Evaluator:
         self._spawn = spawn
         slow: dict[Hashable, None] = {}
         self._new_tip = partial(
-            Tip, machine, runner, applier, slow, on_failed, traces or TraceTable()
+            Tip, machine, runner, applier, slow, on_failed, defer, traces or TraceTable()
         )
         #: The cluster and the term in which this node is the leader.
         self._office: tuple[bytes, int] | None = None

@@ -11,7 +11,7 @@ from typing import Final
 from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Obstacle, Propose, Upgrade
+from mosaik.groups.runtime.machine.kind import Defer, Obstacle, Propose, Upgrade
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.machine.declarations.schedule import FireTimer
@@ -48,6 +48,7 @@ class MachineLeader:
         runner: Runner,
         applier: Applier,
         propose: Propose,
+        defer: Defer,
     ) -> None:
         self._port = port
         self._runner = runner
@@ -59,7 +60,7 @@ class MachineLeader:
         self._round_size = 1
         self._worker = TaskWorker(port, runner, applier, propose)
         self.evaluator: Final = Evaluator(
-            machine, runner, applier, self._spawn, self._on_failed, port.traces
+            machine, runner, applier, self._spawn, self._on_failed, defer, port.traces
         )
         self._readiness = Readiness(port, runner, applier)
         self._gathering = Gathering()

@@ -10,6 +10,7 @@ from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, Version
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
+from mosaik.groups.runtime.machine.kind import Defer, Hindrance
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
@@ -17,8 +18,9 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
-from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
+from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, InternalCommand
 from mosaik.primitives.session_header import EFFECTS_OVERHEAD, SESSION_OVERHEAD, with_effects
+from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.state_machine import ApplyContext
 
@@ -36,6 +38,8 @@ _COPIED_PER_TURN: Final = 4096
 _REFORK_BYTES: Final = 1 << 20
 #: The most slow commands that a node remembers. Each takes at most the size of a timer's key.
 _MAX_SLOW: Final = 1024
+#: The outcomes that use up no sequence number.
+_NOT_RUN: Final = (CommandStatus.TOO_NEW, CommandStatus.DEFERRED)
 
 #: Gets the index, the command and its exception.
 FailureHandler = Callable[[int, object, BaseException], None]
@@ -58,6 +62,7 @@ class Tip(Executor):
         applier: Applier,
         slow: dict[Hashable, None],
         on_failed: FailureHandler,
+        defer: Defer,
         traces: TraceTable,
     ) -> None:
         # The new table has no observers, which would acknowledge a command before its commit.
@@ -70,6 +75,7 @@ class Tip(Executor):
         self._runner = runner
         self._slow = slow
         self._on_failed = on_failed
+        self._defer = defer
         self._traces = traces
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
@@ -145,7 +151,7 @@ class Tip(Executor):
                 self._key = b""
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
-            if effects.status is CommandStatus.TOO_NEW:
+            if effects.status in _NOT_RUN:
                 return results or [VersionNotInForce("")]
             if encoded is not None and type(effects.result) is bytes:
                 encoded[len(results)] = effects.result
@@ -178,13 +184,35 @@ class Tip(Executor):
         has_stalled = time.perf_counter() - started > self._election_timeout / 2
         if identity is not None and (has_stalled or self._budget.is_exhausted):
             self._remember_slow(identity)
-        # A rollout is no bug, but a timer has no caller that would learn of the delay.
-        is_early = (
-            isinstance(evaluated.error, AdditionNotInForce) and type(command) is not FireTimer
+        if (error := evaluated.error) is None:
+            return evaluated
+        # The failure of mosaik's own command schedules its next attempt.
+        hindrance = (
+            None if isinstance(command, InternalCommand) else self._hindrance(payload, error)
         )
-        if evaluated.error is not None and not is_early:
-            self._on_failed(context.cursor.index, command, evaluated.error)
+        if hindrance is not None and self._defer(hindrance, number is not None):
+            reason = f"it waits for the new schema or another leader: {hindrance.reason}"
+            return _without_changes(CommandStatus.DEFERRED, reason.encode(errors="replace"))
+        # An early call is no fault, but a timer has no caller that would learn of the delay.
+        is_early = isinstance(error, AdditionNotInForce) and type(command) is not FireTimer
+        if hindrance is not None or not is_early:
+            self._on_failed(context.cursor.index, command, error)
         return evaluated
+
+    def _hindrance(self, payload: bytes, error: BaseException) -> Hindrance | None:
+        """Return why a command has failed, if a deployment is the cause and the call is not new."""
+        if isinstance(error, CodecError) and isinstance(error.__cause__, RowDoesNotFit):
+            return Hindrance(str(error.__cause__), is_unreadable=True)
+        if not isinstance(error, AdditionNotInForce) or error.is_retired:
+            return None
+        code, record = self._applier.code, self._applier.machine_record
+        if record.version == code.version and not code.has_changes(record):
+            # It waits for the work that follows a record, such as an index. That record may have added it.
+            try:
+                self._runner.earlier_commands.admit(payload)
+            except (AdditionNotInForce, CodecError):
+                return None
+        return Hindrance(text_of(error).removeprefix("not applied: ").partition(". ")[0])
 
     def _identity(self, command: object, number: Hashable) -> Hashable:
         """Return what a retry has in common with this command, or None if nothing retries it."""

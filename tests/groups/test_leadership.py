@@ -11,8 +11,9 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from mosaik.groups import Reluctant, spreading
-from mosaik.groups.spreading import LeaderSpreader, preferred_leader
+from mosaik.groups import Reluctant, leadership
+from mosaik.groups.bonds.wire import Fit
+from mosaik.groups.leadership import LeaderMover, preferred_leader
 from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest, PeerId
 from tests.groups.bonds.test_dial_limits import join_many
@@ -36,7 +37,7 @@ CONFIG = fast(
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("_ROUND_INTERVAL", "_IDLE_INTERVAL", "_TRANSFER_PAUSE", "_MIN_DELAY"):
-        monkeypatch.setattr(spreading, name, 0.02)
+        monkeypatch.setattr(leadership, name, 0.02)
 
 
 async def close(groups: list[CounterGroup]) -> None:
@@ -47,7 +48,7 @@ async def close(groups: list[CounterGroup]) -> None:
 
 
 def no_target(running: object) -> None:
-    """Stand in for `spreading._target`, so that no leader moves."""
+    """Stand in for `leadership._target`, so that no leader moves."""
 
 
 def peer_of(group: CounterGroup) -> PeerId:
@@ -61,7 +62,9 @@ def term_of(group: CounterGroup) -> int:
 def preferred(replicas: list[CounterGroup]) -> CounterGroup:
     by_peer = {bytes(peer_of(each)): each for each in replicas}
     return by_peer[
-        preferred_leader(replicas[0]._running.config.group_id, dict.fromkeys(by_peer, 1))
+        preferred_leader(
+            replicas[0]._running.config.group_id, dict.fromkeys(by_peer, (Fit.EXACT, 1))
+        )
     ]
 
 
@@ -87,20 +90,20 @@ async def misplaced(world: World) -> AsyncIterator[Pair]:
     await close(replicas)
 
 
-async def run_rounds(spreader: LeaderSpreader, group: CounterGroup) -> None:
+async def run_rounds(mover: LeaderMover, group: CounterGroup) -> None:
     """Run two rounds for one group, far enough apart for its first move."""
     now = asyncio.get_running_loop().time()
     for at in (now, now + 1):
-        if spreader._is_due(group._running, at):
-            await spreader._move(group._running)
+        if mover._is_due(group._running, at):
+            await mover._move(group._running)
 
 
 def test_preferred_leaders_of_thousand_groups_are_even_and_stable() -> None:
     groups = [Digest(f"group {number}") for number in range(1000)]
-    peers = {bytes(Digest(f"peer {number}")): 1 for number in range(5)}
+    peers = {bytes(Digest(f"peer {number}")): (Fit.EXACT, 1) for number in range(5)}
     before = [preferred_leader(group, peers) for group in groups]
     assert max(collections.Counter(before).values()) <= 1.3 * 200
-    peers[before[0]] = 3
+    peers[before[0]] = Fit.EXACT, 3
     after = [preferred_leader(group, peers) for group in groups]
     assert [old != new for old, new in zip(before, after, strict=True)] == [
         old == before[0] for old in before
@@ -113,7 +116,7 @@ async def test_leaders_spread_under_load_and_no_command_fails(
 ) -> None:
     nodes = [await world.node() for _ in range(3)]
     with monkeypatch.context() as patch:
-        patch.setattr(spreading, "_target", no_target)
+        patch.setattr(leadership, "_target", no_target)
         handles = join_many(nodes, 48, CONFIG)
         await until(lambda: all(map(is_formed, handles)), 200)
     groups = [handles[start : start + 3] for start in range(0, len(handles), 3)]
@@ -136,7 +139,7 @@ async def test_leaders_spread_under_load_and_no_command_fails(
 async def test_reluctant_node_gives_up_all_its_groups(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(spreading, "MIN_GROUPS", 2)
+    monkeypatch.setattr(leadership, "MIN_GROUPS", 2)
     nodes = [await world.node() for _ in range(3)]
     willing = join_many(nodes[:1], 2, CONFIG)
     reluctant = join_many(nodes[1:], 2, CONFIG.with_leadership(Reluctant()))
@@ -155,21 +158,21 @@ async def test_reluctant_node_gives_up_all_its_groups(
 
 async def test_node_with_few_groups_moves_no_leader(world: World) -> None:
     node = await world.node()
-    groups = join_many([node], spreading.MIN_GROUPS - 1, CONFIG)
-    assert node.groups._spreader._task is None
+    groups = join_many([node], leadership.MIN_GROUPS - 1, CONFIG)
+    assert node.groups._mover._task is None
     groups += join_many([node], 1, CONFIG, first=len(groups))
-    assert node.groups._spreader._task is not None
+    assert node.groups._mover._task is not None
     await close(groups)
 
 
 async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None:
     leader, target = misplaced
-    spreader = LeaderSpreader(list)
+    mover = LeaderMover(list)
 
     async def move() -> None:
         async with asyncio.timeout(60):
             while not target.is_leader:
-                await run_rounds(spreader, leader)
+                await run_rounds(mover, leader)
                 await asyncio.sleep(0.01)
 
     await move()
@@ -177,7 +180,7 @@ async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None
     await target.transfer_leadership(peer_of(leader))
     await leader.execute(Counter.Increment(1))
     await target._running.caught_up()
-    await run_rounds(spreader, leader)
+    await run_rounds(mover, leader)
     assert leader.is_leader
     # Without its bond to the preferred leader, the group could move to the third node.
     await next(bond for bond in leader.bonds() if bond.remote != peer_of(target)).close()
@@ -194,23 +197,23 @@ async def test_leader_does_not_move_to_unfit_node(misplaced: Pair, change: dict[
     describe = statuses.describe
     assert describe is not None
     statuses.describe = lambda: replace(describe(), **change)
-    await run_rounds(LeaderSpreader(list), leader)
+    await run_rounds(LeaderMover(list), leader)
     assert leader.is_leader
 
 
 @pytest.mark.slow
 async def test_delay_restarts_with_new_bond_and_doubles_with_each_move(misplaced: Pair) -> None:
     leader, target = misplaced
-    spreader, running = LeaderSpreader(list), leader._running
-    now, delay = asyncio.get_running_loop().time(), spreading._MIN_DELAY
-    assert not spreader._is_due(running, now)
-    assert spreader._is_due(running, now + delay)
+    mover, running = LeaderMover(list), leader._running
+    now, delay = asyncio.get_running_loop().time(), leadership._MIN_DELAY
+    assert not mover._is_due(running, now)
+    assert mover._is_due(running, now + delay)
     old = leader.bonds().get(peer_of(target))
     assert old is not None
     await old.close()
-    await until(lambda: spreading._target(running) not in (None, old) and is_formed(leader), 60)
-    assert not spreader._is_due(running, now + 2 * delay)
+    await until(lambda: leadership._target(running) not in (None, old) and is_formed(leader), 60)
+    assert not mover._is_due(running, now + 2 * delay)
     async with asyncio.timeout(60):
         while leader.is_leader:
-            await spreader._move(running)
-    assert spreader._plans[running].delay >= 2 * delay
+            await mover._move(running)
+    assert mover._plans[running].delay >= 2 * delay

@@ -1,0 +1,81 @@
+"""`MisfitSearch`: finds a stored value that some code cannot read. It needs only that code's schema."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from mosaik.groups.runtime.machine.versions.code import FoundMisfit
+from mosaik.machines.machine.cells import find_header
+from mosaik.machines.machine.checks.difference import Difference
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.rows.collection import Row
+from mosaik.machines.machine.rows.store import Rows
+
+
+class MisfitSearch:
+    """A `RowSearch` for the values that ``schema.stored`` allows and ``schema.code`` does not.
+
+    Args:
+        machine: The name of the machine's class.
+        applied: Returns the applied rows.
+        name_row: Names a row, given the rows, the attribute's name and label, and the row's place.
+    """
+
+    def __init__(
+        self,
+        machine: str,
+        schema: RowSchema,
+        applied: Callable[[], Rows],
+        name_row: Callable[[Rows, str, str, Any], str],
+    ) -> None:
+        self._machine: Final = machine
+        self._schema: Final = schema
+        self._applied: Final = applied
+        self._name_row: Final = name_row
+        self._difference: Final = Difference(schema.stored, schema.code, schema.history.former_tags)
+        #: The last fork in which all rows fit, and the attribute and place of the last misfit.
+        self._fitting = Rows()
+        self._suspect: tuple[str, Any] | None = None
+        self.found: FoundMisfit | None = None
+
+    def steps(self) -> Iterator[None]:
+        return self._search(self._applied().fork())
+
+    def _search(self, rows: Rows) -> Iterator[None]:
+        for name, place, row in self._candidates(rows):
+            yield
+            if text := self._judge(rows, name, row):
+                where = f"{self._machine}.{self._schema.stored.attributes[name].label or name}"
+                named = self._name_row(rows, name, where, place)
+                self.found = FoundMisfit(f"{named} holds {text}", f"{where} holds {text}")
+                self._fitting, self._suspect = Rows(), (name, place)
+                return
+        self.found, self._fitting, self._suspect = None, rows, None
+
+    def _judge(self, rows: Rows, name: str, row: Row | None) -> str:
+        if name not in self._schema.code.attributes:
+            return "data of an undeclared attribute"
+        misfit = self._difference.find(name, rows.heads[name], row, partial(find_header, rows))
+        return misfit.text if misfit else ""
+
+    def _candidates(self, rows: Rows) -> Iterator[tuple[str, Any, Row | None]]:
+        """Yield the name, place and cells of each head and row that may not fit, the last misfit first."""
+        if self._suspect is not None:
+            name, place = self._suspect
+            collection = rows.collections.get(name)
+            # The attribute may have become another kind of container, whose places do not compare.
+            if collection and collection.count and type(collection.end(0)) is type(place):
+                yield from [(name, place, row)] if (row := collection.get(place)) else []
+        for name, attribute in self._schema.stored.attributes.items():
+            if attribute.index is not None or name not in rows.heads:
+                continue
+            if name in self._schema.code.attributes and not self._difference.concerns(name, rows):
+                continue
+            yield name, None, None
+            if (collection := rows.collections.get(name)) is None:
+                continue
+            unchecked = collection.after(None)
+            if self._fitting.heads.get(name) == rows.heads[name]:
+                unchecked = collection.changed_since(self._fitting.collections[name])
+            for place, key, cell in unchecked:
+                yield name, place, (key, cell)

@@ -1,0 +1,325 @@
+"""While the members' code differs: who leads, which calls wait, and what the status says."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import permutations
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik.errors import CodecError, CommandFailed, Offline, OutcomeUnknown, VersionNotInForce
+from mosaik.groups import Reluctant, leadership
+from mosaik.groups.bonds.wire import Fit
+from mosaik.groups.runtime.machine.kind_choice import kind_of
+from mosaik.groups.runtime.machine.versions.deferral import Deferrals
+from mosaik.groups.runtime.machine.versions.fitness import Fitness
+from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.recorded_schema import find_misfit
+from mosaik.groups.runtime.requests.session import OwnSession
+from mosaik.machines.machine.evaluation.guard import SchemaGuard
+from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
+from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.test_additions import lead, read, revision, run
+from tests.planting import Change, edits, returns, skips
+from tests.waiting import until
+
+ADD = (
+    "    @query\n",
+    "    @command\n    def add(self) -> int:\n        self.limit += 1\n        return self.limit\n\n"
+    "    @query\n",
+)
+DAILY = (
+    attribute("daily: Table[int, int]"),
+    ("+= 1\n", "+= 1\n        self.daily[self.limit] = 1\n"),
+)
+OLD, NEW = release(ADD), release(ADD, *DAILY, method("refund"))
+WIDE, NARROW = (release(ADD, field(f"city: {each} = ''")) for each in ("str | None", "str"))
+STORE_NONE = "self.orders['a'] = Order(1, None)"
+_OURS = ("calls_waiting", "calls_refused", "code_cannot_read")
+
+
+async def problems(node: Node) -> dict[str, str]:
+    found = (await node.group.inspect()).problems
+    return {each.code: each.severity for each in found if each.code in _OURS}
+
+
+def term(node: Node) -> int:
+    view = node.group._running.view
+    assert view is not None
+    return view.term
+
+
+async def elect(node: Node, nodes: Nodes) -> None:
+    """Make a node the leader as an election would, without a pin."""
+    await asyncio.sleep(0.5)  # virtual time, in which it connects and catches up
+    leader = (await nodes.by_role())[0]
+    await leadership._request_transfer(leader.group._running, node.peer)
+
+
+async def only_new_code_runs(nodes: Nodes, **settings: Any) -> tuple[Node, Node, Node]:
+    """Return the leader, a follower, and the last member with the old code, which is stopped."""
+    first, second, last = await nodes.form(OLD(), OLD(), OLD(), **settings)
+    for node in first, second:
+        await node.restart(NEW())
+    await last.group.close()
+    await lead(first, nodes)
+    return first, second, last
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+async def test_rollout_of_a_table_that_a_command_writes_fails_no_call(
+    nodes: Nodes, order: tuple[int, ...]
+) -> None:
+    await nodes.form(OLD(), OLD(), OLD())
+    by_role, results = await nodes.by_role(), list[int]()
+    for node in (by_role[at] for at in order):
+        others = [each for each in nodes if each is not node]
+        deploy = asyncio.create_task(node.restart(NEW()))
+        while not deploy.done():
+            calls = [it.group.execute(type(it.machine).add()) for it in others for _ in range(2)]
+            results += [each.result for each in await asyncio.gather(*calls)]
+            await asyncio.sleep(0.02)
+        await deploy
+        assert not [code for it in nodes for code in await problems(it) if code != "calls_waiting"]
+    await until(lambda: all(revision(each) == 1 for each in nodes))
+    results.append((await nodes[0].group.execute(NEW.add())).result)
+    assert sorted(results) == list(range(11, 11 + len(results)))
+    assert await read(nodes[1], f"self.daily[{results[-1]}]") == "1"
+    assert not await problems((await nodes.by_role())[0])
+
+
+async def test_deferred_commands_run_once_and_in_order_when_the_last_member_returns(
+    nodes: Nodes,
+) -> None:
+    leader, follower, last = await only_new_code_runs(nodes)
+    keyed = follower.group.execute(NEW.add(), idempotency_key="k")
+    calls = [keyed, follower.group.execute(NEW.run("self.limit *= 2"))]
+    calls.append(follower.group.execute(NEW.add()))
+    await asyncio.sleep(0.1)
+    await run(leader, "self.limit = 20")  # Another sender does not wait.
+    assert not any(each.done() for each in calls)
+    assert await problems(leader) == {"calls_waiting": "warning"}
+    last.start(NEW())
+    assert [each.result for each in await asyncio.gather(*calls)] == [21, None, 43]
+    assert (await follower.group.execute(NEW.add(), idempotency_key="k")).result == 21
+    assert not await problems(leader)
+
+
+@pytest.mark.slow
+async def test_wait_that_outlasts_the_calls_is_critical_and_an_early_call_is_not(
+    nodes: Nodes,
+) -> None:
+    leader, follower, last = await only_new_code_runs(nodes)
+    with pytest.raises(VersionNotInForce, match="refund"):
+        await follower.group.execute(NEW.refund())
+    assert not await problems(leader)
+    with pytest.raises((Offline, OutcomeUnknown), match=r"timed out.*stores Shop\.daily"):
+        await follower.group.execute(NEW.add(), timeout=0.2)
+    await asyncio.sleep(5 * leader.group._running.settings.forward_timeout)
+    assert await problems(leader) == await problems(follower) == {"calls_refused": "critical"}
+    await last.start(OLD()).when().online()  # The wait has ended the leader's pin.
+    await until(lambda: last.group.is_leader)
+    assert (await follower.group.execute(NEW.add())).result == 11
+    assert not await problems(leader)
+
+
+async def test_command_fails_at_once_and_is_critical_without_auto_upgrade(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD(), auto_upgrade=False)
+    group = await node.restart(NEW())
+    with pytest.raises(VersionNotInForce):
+        await group.execute(NEW.refund())
+    assert not await problems(node)
+    with pytest.raises(VersionNotInForce):
+        await group.execute(NEW.add())
+    assert await problems(node) == {"calls_refused": "critical"}
+    assert (await group.inspect()).activity.counters.commands_failed == 1
+    await group.upgrade()
+    assert not await problems(node)
+
+
+@pytest.mark.slow
+async def test_leader_with_an_addition_hands_over_once_even_to_a_reluctant_member(
+    nodes: Nodes,
+) -> None:
+    first, second, old = await nodes.form(OLD(), OLD(), OLD())
+    await old.restart(OLD(), leadership=Reluctant())
+    for node in first, second:
+        await node.restart(NEW())
+    await asyncio.sleep(5)
+    before = term(old)
+    await elect(first, nodes)
+    await asyncio.sleep(5)
+    assert (old.group.is_leader, term(old)) == (True, before + 2)
+    assert leadership._target(old.group._running) is None  # Spreading agrees.
+
+
+@pytest.mark.slow
+async def test_leader_that_stops_hands_over_to_the_best_code(nodes: Nodes) -> None:
+    await nodes.form(OLD(), OLD(), OLD())
+    leader, *followers = await nodes.by_role()
+    view = leader.group._running.view
+    assert view is not None
+    # Of two equal voters, the core would choose the first.
+    order = [each.peer for each in view.configuration.voters]
+    new, old = sorted(followers, key=lambda node: order.index(node.peer))
+    await new.restart(NEW())
+    await asyncio.sleep(1)
+    assert leader.group.is_leader
+    before = term(leader)
+    await leader.group.close()
+    await asyncio.sleep(2)
+    assert (old.group.is_leader, term(old)) == (True, before + 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "change",
+    [{"draining": True}, {"is_busy": True}, {"problems": ("disk_full",)}, {"applied": 0}],
+    ids=str,
+)
+async def test_better_code_gets_the_leadership_only_when_it_can_serve(
+    nodes: Nodes, change: dict[str, Any]
+) -> None:
+    first, second, old = await nodes.form(OLD(), OLD(), OLD())
+    for node in first, second:
+        await node.restart(NEW())
+    statuses = old.group._running.mesh.statuses
+    describe = statuses.describe
+    assert describe is not None
+    statuses.describe = lambda: replace(describe(), **change)
+    await elect(first, nodes)
+    await asyncio.sleep(2)
+    assert first.group.is_leader
+    statuses.describe = describe
+    await until(lambda: old.group.is_leader)
+
+
+@pytest.mark.slow
+async def test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the_lead(
+    nodes: Nodes,
+) -> None:
+    wide, adding, narrow = await nodes.form(WIDE(), WIDE(), WIDE())
+    await narrow.restart(NARROW())
+    await adding.restart(release(ADD, *DAILY, field("city: str | None = ''"))())
+    await lead(wide, nodes)
+    assert not await problems(narrow)
+    await run(wide, STORE_NONE)
+    await asyncio.sleep(2)
+    assert await problems(narrow) == {"code_cannot_read": "critical"}
+
+    await wide.group.close()
+    await until(lambda: adding.group.is_leader)
+    await adding.group.transfer_leadership(narrow.peer)
+    await run(adding, "self.orders['a'].cents += 1")
+    await asyncio.sleep(5)
+    assert adding.group.is_leader
+    await adding.group.transfer_leadership(narrow.peer)
+    await asyncio.sleep(5)
+    assert adding.group.is_leader
+
+    await run(adding, "del self.orders['a']")
+    await asyncio.sleep(3)
+    assert not await problems(narrow)
+    assert narrow.group.is_leader  # Its code needs no addition.
+
+
+@pytest.mark.slow
+async def test_member_that_cannot_read_leads_if_it_alone_has_the_log(nodes: Nodes) -> None:
+    wide, behind, narrow = await nodes.form(WIDE(), WIDE(), WIDE())
+    await narrow.restart(NARROW())
+    await lead(wide, nodes)
+    await behind.group.close()
+    await run(wide, STORE_NONE)
+    wide.group._running.request_stop()
+    await wide.group.close()
+    await behind.start(WIDE()).when().online()
+    await until(lambda: behind.group.is_leader)
+    assert await read(behind, "self.orders['a'].city") == "None"
+
+
+async def test_sole_member_that_cannot_read_fails_only_the_calls_that_read(nodes: Nodes) -> None:
+    (node,) = await nodes.form(WIDE())
+    await run(node, STORE_NONE)
+    await node.restart(NARROW(), auto_upgrade=False)
+    with pytest.raises(CommandFailed, match=r"None in Order\.city"):
+        await run(node, "self.orders['a']")
+    assert await problems(node) == {"code_cannot_read": "critical", "calls_refused": "critical"}
+    await run(node, "self.orders['a'] = Order(1)")
+    await asyncio.sleep(2)
+    assert not await problems(node)
+
+
+async def test_rows_that_a_migration_will_convert_do_not_hold_up_its_rollout(nodes: Nodes) -> None:
+    (node,) = await nodes.form(WIDE(), auto_upgrade=False)
+    await run(node, STORE_NONE)
+    converts = migration("self.orders['a'] = Order(1)")
+    await node.restart(release(ADD, field("city: str = ''"), version(2), converts)())
+    await until(lambda: node.group._running.host.fitness.own is Fit.UNREADABLE)
+    assert not await problems(node)
+
+
+async def test_member_checks_its_rows_for_code_that_it_does_not_have(nodes: Nodes) -> None:
+    (node,) = await nodes.form(WIDE())
+    declaration = kind_of(NARROW()).code.declaration
+    assert declaration is not None
+    running, encoded = node.group._running, machine_record_codec.encode(declaration)
+    await run(node, "self.orders['b'] = Order(1, 'Oslo')")
+    assert not await find_misfit(running, encoded)
+    await run(node, STORE_NONE)
+    assert await find_misfit(running, encoded) == "Shop.orders['a'] holds None in Order.city"
+
+
+def test_command_cannot_store_what_only_the_recorded_schema_allows() -> None:
+    harness: MachineHarness[Any, Any, Any] = MachineHarness(WIDE)
+    harness.restart(NARROW, rollout=True)
+    with pytest.raises(CodecError, match=r"None in Order\.city cannot be stored"):
+        harness.execute(NARROW.run(STORE_NONE))
+
+
+def test_write_check_detects_its_planted_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+    skips(SchemaGuard._require_declared).plant(monkeypatch)
+    with pytest.raises(pytest.fail.Exception):
+        test_command_cannot_store_what_only_the_recorded_schema_allows()
+
+
+WAITS = test_deferred_commands_run_once_and_in_order_when_the_last_member_returns
+HANDS_OVER = test_leader_with_an_addition_hands_over_once_even_to_a_reluctant_member
+UNREADABLE = test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the_lead
+BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
+    "no wait": (WAITS, returns(Deferrals._ends_by_itself, False)),
+    "no repeat": (WAITS, edits(OwnSession._on_outcomes, "Skipped | Deferred", "Skipped")),
+    "silent refusal": (
+        test_command_fails_at_once_and_is_critical_without_auto_upgrade,
+        returns(Deferrals.have_failed, False),
+    ),
+    "no hand-over": (HANDS_OVER, returns(leadership._better_fits, {})),
+    "stop ignores the code": (
+        test_leader_that_stops_hands_over_to_the_best_code,
+        edits(CorePort.transfer_to_best, "bond.peer_fit", "0"),
+    ),
+    "one search": (
+        UNREADABLE,
+        edits(Fitness._follow_state, "self._searched != applier.applied", "self._searched is None"),
+    ),
+    "pin outranks the data": (
+        UNREADABLE,
+        edits(leadership._better_fits, "own is Fit.UNREADABLE or ", ""),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+async def test_scenario_detects_its_planted_bug(
+    name: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scenario, bug = BUGS[name]
+    bug.plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await scenario(nodes)
