@@ -152,7 +152,9 @@ class Connection:
         self.record = record
         self.differences = Differences()
         if self._machine is not None:
-            self.differences = compare_with_member(self.address, self.welcome, self._machine)
+            self.differences = compare_with_member(
+                self.address, self.welcome, record, self._machine
+            )
 
     @property
     def is_leader(self) -> bool:

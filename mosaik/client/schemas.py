@@ -1,17 +1,46 @@
-"""The comparison of a client's machine with that of a member."""
+"""The comparison of a client's machine with that of a member.
 
-from collections.abc import Collection, Mapping
-from typing import Any, NamedTuple
+Theory of operation
+-------------------
+The member decodes the client's calls with its own code, and answers queries with it at once. So the client
+compares its description with that of the member's code, which during a rollout is not the one in force.
+
+Either side may be newer, by several releases. The commands fit if a member could be deployed from one side to
+the other, except that a type may have both lost and gained values. If they do not, the client is refused. Any
+other difference that could change a value fails only the calls that it concerns, before they are sent.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
 
 from mosaik.errors import GroupMismatch
-from mosaik.groups.clients.wire import Welcome
-from mosaik.primitives.machine_record import describe_difference
+from mosaik.groups.clients.wire import Declared, Welcome
+from mosaik.primitives.machine_record import MachineRecord, describe_difference
 from mosaik.schema.calls.adapter import Adapter, Calls
-from mosaik.schema.calls.compare import compare_calls
-from mosaik.schema.calls.defaults import added_paths, call_defaults
-from mosaik.schema.change import describe_refusals
+from mosaik.schema.calls.names import describe_call
+from mosaik.schema.calls.retired import recorded_trees
+from mosaik.schema.change import Verdict
+from mosaik.schema.compare import Change, Kind, compare
+from mosaik.schema.model import Role, Schema, tag_of
+from mosaik.schema.recorded import read_record, require_well_formed
+from mosaik.schema.verdicts import judge
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.unknown import literals_digest
+
+_MAX_LISTED: Final = 5
+#: The changes after which one side would read a value of the other as another value.
+_MISREAD: Final = frozenset(
+    (
+        Kind.RETYPED,
+        Kind.KIND_CHANGED,
+        Kind.ENUM_VALUES,
+        Kind.ENUM_REPLACED,
+        Kind.VALUE_CHANGED,
+        Kind.VALUE_RESERVED,
+        Kind.MOVED,
+        Kind.TEXT_LABELLED,
+    )
+)
 
 
 class Differences(NamedTuple):
@@ -23,42 +52,98 @@ class Differences(NamedTuple):
 
 
 def compare_with_member(
-    address: str, welcome: Welcome, machine: StateMachine[Any, Any, Any]
+    address: str,
+    welcome: Welcome,
+    record: MachineRecord | None,
+    machine: StateMachine[Any, Any, Any],
 ) -> Differences:
-    """Raise `GroupMismatch` unless the commands are equal or, for a `Machine`, one side extends the other."""
+    """Raise `GroupMismatch` unless the commands are equal or, for a `Machine`, one side extends the other.
+
+    ``record`` is the one in force.
+    """
     internals, version = internals_of(machine), min(welcome.version, machine.version)
-    ours, theirs, declared = internals.schema(version), welcome.schema, welcome.declared
-    commands, queries = internals.commands, internals.queries
-    if ours != theirs and (
-        commands is None
-        or not _is_compatible(commands, version, theirs, declared.optional if declared else ())
-    ):
-        difference = describe_difference(ours.items(), theirs.items(), f"at {address}")
-        if commands is None:
-            raise GroupMismatch.at(version, difference)
+    commands, queries, declared = internals.commands, internals.queries, welcome.declared
+    is_newer = welcome.version > machine.version
+    if (commands is None) != (declared is None):
         raise GroupMismatch(
-            f"the commands of {commands.machine} differ by more than additions: {difference}. Give "
-            "the client the members' code. `mosaik schema check` says what a change needs"
+            f"the client or the member at {address} has a Machine, and the other a plain "
+            "StateMachine. Give the client the members' code"
         )
-    has_other_literals = declared and declared.literals != literals_digest(machine.result_type)
+    if commands is None or queries is None or declared is None:
+        if (ours := internals.schema(version)) != welcome.schema:
+            difference = describe_difference(ours.items(), welcome.schema.items(), f"at {address}")
+            raise GroupMismatch.at(version, difference)
+        return Differences(may_have_new_literals=is_newer)
+    require_well_formed(declared.code)
+    theirs = recorded_trees(declared.code)
+    refused = _refused_calls(address, commands.tagged_like(version, theirs), declared, record)
     return Differences(
-        commands and commands.adapter(version, theirs),
-        queries.adapter(version, declared.queries) if queries and declared else None,
-        bool(has_other_literals) or welcome.version > machine.version,
+        commands.adapter(version, theirs, _among(refused, commands, version)),
+        queries.adapter(version, theirs, _among(refused, queries, version)),
+        is_newer or declared.literals != literals_digest(machine.result_type),
     )
 
 
-def _is_compatible(
-    commands: Calls, version: int, theirs: Mapping[str, str], their_optional: Collection[str]
-) -> bool:
-    commands = commands.tagged_like(version, theirs)
-    name, ours = commands.machine, commands.schema(version)
-    our_optional = call_defaults(commands.union, version, added_paths(theirs, ours))
-    return not (
-        describe_refusals(
-            compare_calls(name, ours, theirs, their_optional, version, is_client=True)
+def _among(refused: dict[str, str], calls: Calls, version: int) -> dict[str, str]:
+    return {name: it for name, it in refused.items() if name in calls.tree(version).calls}
+
+
+def _refused_calls(
+    address: str, commands: Calls, declared: Declared, record: MachineRecord | None
+) -> dict[str, str]:
+    """Return what the member lacks for each call that must not be sent, or raise `GroupMismatch`."""
+    version, contents = declared.code.version, read_record(declared.code)
+    ours, theirs = commands.describe(version, commands.untagged).schema, contents.calls
+    if ours == theirs:
+        return {}
+    changes = compare(commands.machine, theirs.without_retired(), ours, contents.history, version)
+    if refusals := _refusals(changes, version, lambda path: commands.default_flaw(version, path)):
+        reverse = compare(
+            commands.machine, ours.without_retired(), theirs, contents.history, version
         )
-        and describe_refusals(
-            compare_calls(name, theirs, ours, our_optional, version, is_client=True)
+        if _refusals(
+            reverse, version, lambda path: "" if path in declared.optional else "required"
+        ):
+            raise GroupMismatch(
+                f"the commands of {commands.machine} differ by more than additions from those at "
+                f"{address}: {'; '.join(refusals[:_MAX_LISTED]):.1000}. Give the client the members' "
+                "code. `mosaik schema check` says what a change needs"
+            )
+    in_force = Schema() if record is None else read_record(record).calls.without_retired()
+    refused: dict[str, str] = {}
+    for change in changes:
+        for name in _misread_calls(change, ours, in_force):
+            call = describe_call(ours.calls[name].kind, commands.machine, name)
+            refused.setdefault(
+                name, f"the {call} as this code has it: they differ in {change.subject}"
+            )
+    return refused
+
+
+def _refusals(changes: list[Change], version: int, flaw: Callable[[str], str]) -> list[str]:
+    """Describe the changes to the arguments of commands that a member would refuse."""
+    sent = [it for it in changes if Role.SENT in it.roles and it.kind is not Kind.VALUES_REPLACED]
+    judged = (judge(each, version, lambda _, path: flaw(path)) for each in sent)
+    return [each.text for each in judged if each.verdict is Verdict.NEEDS_MARK]
+
+
+def _misread_calls(change: Change, ours: Schema, in_force: Schema) -> list[str]:
+    """Return the calls whose arguments or results would get other values because of a change."""
+    tag, field = change.field
+    # The member's code has dropped the field, so a reader would take the gap for a default.
+    is_dropped = change.kind is Kind.FIELD_ADDED and tag in in_force.classes
+    is_dropped = is_dropped and field in in_force.classes[tag].fields
+    is_renamed = change.kind is Kind.MEMBER_REPLACED and Role.QUERY_SENT in change.roles
+    if not (change.kind in _MISREAD or is_dropped or is_renamed):
+        return []
+    if change.call:
+        return [change.call]
+    names: list[str] = []
+    for name, call in ours.calls.items() if tag else ():
+        types = [call.result] if change.roles & (Role.RETURNED | Role.QUERY_RETURNED) else []
+        types += (
+            call.arguments.values() if call.is_query and Role.QUERY_SENT in change.roles else ()
         )
-    )
+        if (call.is_query or not is_dropped) and tag in map(tag_of, ours.reachable(types)):
+            names.append(name)
+    return names

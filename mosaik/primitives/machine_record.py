@@ -28,9 +28,9 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
         version: The version that is in force from this entry on.
         signature: That of the machine that wrote the record. After a rebind to another machine, `schema`
             no longer applies.
-        schema: The commands of that version.
+        schema: The commands of that version of a plain `StateMachine`. It is empty for a `Machine`.
         protocol: The version of the bond protocol that every member speaks, or 0 if none is recorded.
-        contents: The JSON document that describes the state of a `Machine`; see `mosaik.schema.recorded`.
+        contents: The JSON document that describes a `Machine`; see `mosaik.schema.recorded`.
             It is empty for a plain `StateMachine`.
     """
 

@@ -3,7 +3,8 @@
 Theory of operation
 -------------------
 Attributes, fields and members are paired by their stored names, and classes by their tags or by `renames`.
-Whatever has no partner was added or removed.
+Whatever has no partner was added or removed. A call names no class, so the records in its arguments are
+paired by their places, and compared by their `wire`.
 
 Where one release both removes and adds, the new thing may be the old one under another name, or something
 else. The description cannot tell, so that is a kind of change of its own, which is refused.
@@ -21,7 +22,9 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict
 
-from mosaik.schema.calls.names import describe_call
+from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD
+from mosaik.schema.calls.names import TASK_PREFIX, describe_call
+from mosaik.schema.calls.tree import Layout, Pairs, Part, Record, Tree, Trees
 from mosaik.schema.conversions import converted_places, convertible
 from mosaik.schema.equality import equality_changes, item_classes, key_classes
 from mosaik.schema.history import History
@@ -85,6 +88,25 @@ class Kind(Enum):
     INDEX_CHANGED = auto()
     INDEX_MISUSED = auto()
     UNKNOWN = auto()
+    # These occur only in calls.
+    CALL_ADDED = auto()
+    CALL_REMOVED = auto()
+    TASK_REMOVED = auto()
+    MODEL_CHANGED = auto()
+    EXTRA_REMOVED = auto()
+    MOVED = auto()
+    PRESENCE_CHANGED = auto()
+    VALUES_REPLACED = auto()
+    TAG_REMOVED = auto()
+    TEXT_LABELLED = auto()
+    RETIRED_DELETED = auto()
+    RETIRED_DISPLACED = auto()
+    RETIRED_DEFAULT_CHANGED = auto()
+    RETIRED_RETYPED = auto()
+    OMISSION_ENDED = auto()
+    OMISSION_ADDED = auto()
+    OMISSION_LOST = auto()
+    OMITTED_DEFAULT_CHANGED = auto()
 
 
 class Change(NamedTuple):
@@ -92,7 +114,10 @@ class Change(NamedTuple):
 
     Attributes:
         subject: What has changed, in the words of the code, such as "field Order.note".
-        field: For `Kind.FIELD_ADDED`, the tag of the class and the stored name.
+        field: The tag of the class that has changed, and for `Kind.FIELD_ADDED` the stored name. Within
+            an argument, there is no tag, and the name is a path.
+        call: The name of the call, if the change is not that of a class.
+        hint: The part of the remedy that depends on the change.
         roles: Those in which it matters.
         is_sent: Whether it is within a class that commands take too, which limits the remedies.
     """
@@ -104,6 +129,8 @@ class Change(NamedTuple):
     field: tuple[str, str] = ("", "")
     roles: Role = Role.STORED
     is_sent: bool = False
+    call: str = ""
+    hint: str = ""
 
 
 def compare(machine: str, old: Schema, new: Schema, history: History, version: int) -> list[Change]:
@@ -135,8 +162,14 @@ class _Comparison:
         yield from _unknown("the machine", old, new, *covered)
         yield from self._attributes()
         for tag in sorted(old.classes.keys() | new.classes.keys()):
-            yield from self._tagged(tag)
+            yield from (each._replace(field=(tag, each.field[1])) for each in self._tagged(tag))
         yield from self._results()
+        if (old.calls, old.forms) != (new.calls, new.forms):
+            before, after = Trees(old, self._history.deleted_arguments), Trees(new)
+            yield from _Arguments(self._machine, before.commands, Role.SENT).changes(after.commands)
+            yield from _Arguments(self._machine, before.queries, Role.QUERY_SENT).changes(
+                after.queries
+            )
 
     def _tagged(self, tag: str) -> Iterator[Change]:
         """Compare the classes with a tag in the roles that both have. One may be missing."""
@@ -169,7 +202,8 @@ class _Comparison:
                 yield from _unknown(call, before, after, "arguments", "result", "wire")
                 role = Role.QUERY_RETURNED if after.is_query else Role.RETURNED
                 place = f"the result of {call}"
-                yield from _with_roles(role, self._type(place, before.result, after.result, role))
+                for change in self._type(place, before.result, after.result, role):
+                    yield change._replace(roles=role, call=name)
         for name, *types in (
             ("the events", old.events, new.events),
             ("the rejections", old.rejections, new.rejections),
@@ -368,6 +402,132 @@ class _Comparison:
                 )
             elif named:
                 yield Change(Kind.ADDED, subject, roles=named)
+
+
+class _Arguments:
+    """Compares the commands and tasks, or the queries, with the `old` ones."""
+
+    def __init__(self, machine: str, old: Tree, role: Role) -> None:
+        self._machine = machine
+        self._old = old
+        self._role = role
+
+    def changes(self, new: Tree) -> Iterator[Change]:
+        kind = "command" if self._role is Role.SENT else "query"
+        for name in sorted(self._old.calls.keys() ^ new.calls.keys()):
+            removed = Kind.TASK_REMOVED if name.startswith(TASK_PREFIX) else Kind.CALL_REMOVED
+            subject = describe_call(kind, self._machine, name)
+            what = Kind.CALL_ADDED if name in new.calls else removed
+            yield Change(what, subject, roles=self._role, call=name)
+        pairs = Pairs(self._old, new)
+        for records in pairs.records:
+            yield from self._record(*records)
+        for parts in pairs.parts:
+            yield from self._omission(*parts)
+            yield from self._retirement(*parts)
+            yield from self._type(*parts)
+            yield from self._meanings(*parts)
+
+    def _change(self, kind: Kind, part: Part, old: str = "", new: str = "") -> Change:
+        subject = f"{part.noun} {part.describe(self._machine)}"
+        return Change(kind, subject, old, new, ("", part.path), self._role, call=part.call)
+
+    def _record(self, old: Record, new: Record) -> Iterator[Change]:
+        if old.is_model != new.is_model:
+            is_task = new.path.startswith(TASK_PREFIX)
+            path = ".".join(filter(None, ("" if is_task else self._machine, new.path)))
+            subject = f"the class at {path.removeprefix(TASK_PREFIX)}"
+            became = "became" if new.is_model else "is no longer"
+            yield Change(Kind.MODEL_CHANGED, subject, new=became, roles=self._role)
+        positions = [each.position for each in new.fields.values()]
+        for key, part in old.fields.items():
+            # A client may be so old that it has never seen the mark.
+            if key in new.fields or (
+                key in self._old.deleted.get(new.path, ()) and not part.retired
+            ):
+                continue
+            if key == EXTRA_KEY:
+                yield self._change(Kind.EXTRA_REMOVED, part)
+            elif part.retired is None:
+                yield self._change(Kind.UNMARKED, part, key)
+            elif new.layout.is_array and part.position in positions:
+                yield self._change(Kind.RETIRED_DISPLACED, part, key)
+            elif part.deleted is None:
+                yield self._change(Kind.RETIRED_DELETED, part)
+        for key, part in new.fields.items():
+            if key not in old.fields:
+                has_own_default = part.slot.is_optional or part.default or part.retired
+                yield self._change(
+                    Kind.ADDED if has_own_default else Kind.FIELD_ADDED, part, new=key
+                )
+
+    def _retirement(self, old: Part, new: Part) -> Iterator[Change]:
+        if old.retired and new.retired:
+            if old.retired.default != new.retired.default:
+                yield self._change(Kind.RETIRED_DEFAULT_CHANGED, new)
+        elif old.retired or new.retired:
+            yield self._change(Kind.RETIRED if new.retired else Kind.ADDED, new)
+
+    def _omission(self, old: Part, new: Part) -> Iterator[Change]:
+        """Compare where a part is in its record, and when senders leave it out."""
+        before, after = old.slot, new.slot
+        if before.position != after.position:
+            yield self._change(Kind.MOVED, new)
+        if before.is_optional != after.is_optional:
+            became = "optional" if after.is_optional else "required"
+            yield self._change(Kind.PRESENCE_CHANGED, new, new=became)
+        if (before.since, before.default) == (after.since, after.default):
+            return
+        marks = [
+            f"Since({it.since})" if it.since > 1 else "omit_defaults" for it in (before, after)
+        ]
+        if old.omitted and not after.default:
+            yield self._change(Kind.OMISSION_ENDED, new, *marks)
+        elif not before.default:
+            yield self._change(Kind.OMISSION_ADDED, new, *marks)
+        elif before.since != after.since or not after.default:
+            yield self._change(Kind.OMISSION_LOST, new, *marks)
+        else:
+            removal = f"Remove {marks[0]}, after which the default is free to change"
+            remedy = removal if old.omitted else "Restore the default"
+            yield self._change(Kind.OMITTED_DEFAULT_CHANGED, new)._replace(hint=remedy)
+
+    def _type(self, old: Part, new: Part) -> Iterator[Change]:
+        lost, gained = new.lacks(old), old.lacks(new)
+        if (lost and gained) or not old.is_encoded_like(new):
+            was, now = (" | ".join(sorted(each.members)) for each in (old, new))
+            change = self._change(_kind_of_retyping(old, new), new, was, now)
+            tags = (f'`__tag__ = "{it.tag}"`' for it in old.records if it.tag_field == TAG_FIELD)
+            yield change._replace(hint=" or ".join(tags))
+        elif lost:
+            names = (
+                {"null": "None", "str": "any str", "int": "any int"}.get(it, it) for it in lost
+            )
+            yield self._change(Kind.NARROWED, new, ", ".join(names))
+        else:
+            for each in gained:
+                what = "None in the type" if each == "null" else f"member {each}"
+                yield self._change(Kind.WIDENED, new, new=what)
+
+    def _meanings(self, old: Part, new: Part) -> Iterator[Change]:
+        """A call holds only the value of an enum's member. `_members` compares an enum that stays."""
+        for label in sorted(old.meanings.keys() & new.meanings.keys()):
+            before, after = old.meanings[label], new.meanings[label]
+            if before.tag != after.tag and {*before.names}.isdisjoint(after.names):
+                names = (f"{it.tag.rpartition(':')[2]}.{it.names[0]}" for it in (before, after))
+                yield self._change(Kind.ENUM_REPLACED, new, *names)
+                return
+
+
+def _kind_of_retyping(old: Part, new: Part) -> Kind:
+    if old.retired:
+        return Kind.RETIRED_RETYPED
+    if Layout() in new.records and any(each.tag_field == TAG_FIELD for each in old.records):
+        return Kind.TAG_REMOVED
+    if old.is_decided_by_value(new):
+        return Kind.VALUES_REPLACED
+    is_labelled = old.labels - {"null"} == {"str"} and not old.is_encoded_like(new)
+    return Kind.TEXT_LABELLED if is_labelled else Kind.RETYPED
 
 
 def _with_roles(roles: Role, changes: Iterable[Change]) -> Iterator[Change]:

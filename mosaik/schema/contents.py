@@ -1,4 +1,4 @@
-"""`Recorded`: all that a record of the log says about the state of a `Machine`."""
+"""`Recorded`: all that a record of the log says about a `Machine`."""
 
 from mosaik.schema.history import History
 from mosaik.schema.model import Schema
@@ -24,10 +24,17 @@ class Recorded(Node, frozen=True):
 
     Attributes:
         schema: None if code of a later version wrote the record, because that need not mark what it adds.
-        revision: How often the schema or the calls have changed.
+        revision: How often the schema has changed.
+        marked: In place of a missing `schema`, the arguments that the version has by the marks of that code.
     """
 
     schema: Schema | None = None
     defaults: EncodedDefaults = EncodedDefaults()
     history: History = History()
     revision: int = 0
+    marked: Schema | None = None
+
+    @property
+    def calls(self) -> Schema:
+        """A description that has the arguments in force."""
+        return self.schema or self.marked or Schema()

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from mosaik.schema.model import ClassKind, Role, Schema
 from mosaik.schema.node import Node
+from mosaik.schema.wire import DeletedParts
 
 
 class History(Node, frozen=True):
@@ -25,7 +26,7 @@ class History(Node, frozen=True):
     former_tags: dict[str, str] = {}
     removed_classes: dict[str, list[str]] = {}
     removed_members: dict[str, dict[str, str]] = {}
-    deleted_arguments: dict[str, str] = {}
+    deleted_arguments: DeletedParts = {}
 
     def after(self, old: Schema, new: Schema) -> History:
         """Return the history once one schema has replaced another. Both have the same tags."""

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from mosaik.encoding.records import NEVER, UNVERSIONED
 from mosaik.schema.node import Node
-from mosaik.schema.wire import Form, ShortSlot, tags_in
+from mosaik.schema.wire import Form, ShortSlot, forms_within
 
 ANY: Final = "Any"
 #: The name of a `Container` that is a tuple of any length.
@@ -259,15 +259,14 @@ class Schema(Node, frozen=True, dict=True):
             roles.update({tag: roles[tag] | role for tag in tags if tag in roles})
         return roles
 
+    @property
+    def forms(self) -> dict[str, tuple[Form, ...]]:
+        """The `wire` of each class, by its tag."""
+        return {tag: each.wire for tag, each in self.classes.items()}
+
     def _sent(self, calls: list[Call]) -> set[str]:
-        found = set(map(tag_of, self.reachable(of for it in calls for of in it.arguments.values())))
-        pending = [tag for each in calls for tag in tags_in(each.wire)]
-        seen: set[str] = set()
-        while pending:
-            if (tag := pending.pop()) not in seen and tag in self.classes:
-                seen.add(tag)
-                pending += [it for form in self.classes[tag].wire for it in tags_in(form.fields)]
-        return found | seen
+        declared = self.reachable(of for each in calls for of in each.arguments.values())
+        return {*map(tag_of, declared), *forms_within((it.wire for it in calls), self.forms)}
 
     def _returned(self, types: list[Type], calls: list[Call]) -> set[str]:
         """`Any` may hold an instance of each class that the calls name."""
@@ -295,6 +294,12 @@ class Schema(Node, frozen=True, dict=True):
         """Return what the log may hold."""
         calls = {name: each for name, each in self.calls.items() if not each.is_query}
         return replace(self, calls=calls).without_unused()
+
+    def only_arguments(self) -> Schema:
+        """Return the commands and tasks without their results, and the classes of their arguments."""
+        calls = self.without_queries().calls.items()
+        calls_only = {name: Call(it.kind, it.arguments, wire=it.wire) for name, it in calls}
+        return Schema(classes=self.classes, calls=calls_only).without_unused()
 
     def label(self, tag: str, part: str = "") -> str:
         """Return what the code calls a class, or one of its fields or members."""

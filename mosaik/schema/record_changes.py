@@ -4,15 +4,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.names import TASK_PREFIX, describe_call
-from mosaik.schema.calls.tree import Pairs, Tree, tree_of
-from mosaik.schema.compare import Kind, compare
+from mosaik.schema.calls.names import TASK_PREFIX
+from mosaik.schema.compare import Change, Kind, compare
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.recorded import read_record
 
 _MAX_LISTED: Final = 20
 _VERBS: Final = {
-    **dict.fromkeys((Kind.ADDED, Kind.FIELD_ADDED, Kind.INDEX_ADDED), "adds"),
+    **dict.fromkeys((Kind.CALL_ADDED, Kind.ADDED, Kind.FIELD_ADDED, Kind.INDEX_ADDED), "adds"),
     **dict.fromkeys(
         (
             Kind.REMOVED,
@@ -23,6 +22,7 @@ _VERBS: Final = {
         ),
         "removes",
     ),
+    **dict.fromkeys((Kind.CALL_REMOVED, Kind.TASK_REMOVED, Kind.RETIRED_DELETED), "removes"),
     **dict.fromkeys((Kind.RENAMED, Kind.CLASS_RENAMED), "renames"),
 }
 
@@ -32,36 +32,23 @@ def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> s
     old, new = read_record(previous), read_record(record)
     if old.schema is None or new.schema is None or previous.signature != record.signature:
         return ""
-    lists = _changed_calls(previous, record)
+    lists: dict[str, list[str]] = {"adds": [], "removes": [], "retires": [], "changes": []}
     in_force = old.schema.without_retired()
-    for change in compare("", in_force, new.schema, old.history, previous.version):
-        lists.setdefault(_VERBS.get(change.kind, "changes"), []).append(change.subject)
+    changes = compare("", in_force, new.schema, old.history, previous.version)
+    for change in sorted(changes, key=lambda each: not each.call):
+        verb, subject = _words(change)
+        lists.setdefault(verb, []).append(subject)
     lists["records"] = [*_new_defaults(old.defaults, new.defaults)]
     return "; ".join(f"{verb} {_join(names)}" for verb, names in lists.items() if names)
 
 
-def _changed_calls(previous: MachineRecord, record: MachineRecord) -> dict[str, list[str]]:
-    old, new = tree_of(dict(previous.schema)), tree_of(dict(record.schema))
-    return {
-        "adds": _added_calls(old, new),
-        "removes": _added_calls(new, old),
-        "retires": [
-            f"{part.noun} {part.path.removeprefix(TASK_PREFIX)}"
-            for before, part in Pairs(old, new).parts
-            if part.retired and not before.retired
-        ],
-        "changes": [
-            f"the type of {part.path.removeprefix(TASK_PREFIX)}"
-            for before, part in Pairs(old, new).parts
-            if before.members != part.members
-        ],
-    }
-
-
-def _added_calls(old: Tree, new: Tree) -> list[str]:
-    calls = [describe_call("command", "", name) for name in new.calls if name not in old.calls]
-    parts = Pairs(old, new).new_fields()
-    return calls + [f"{part.noun} {part.path.removeprefix(TASK_PREFIX)}" for part in parts]
+def _words(change: Change) -> tuple[str, str]:
+    verb, (tag, path) = _VERBS.get(change.kind, "changes"), change.field
+    if tag or not path:
+        return verb, change.subject
+    noun = "the type of" if verb == "changes" else change.subject.partition(" ")[0]
+    verb = "retires" if change.kind is Kind.RETIRED else verb
+    return verb, f"{noun} {path.removeprefix(TASK_PREFIX)}"
 
 
 def _new_defaults(old: EncodedDefaults, new: EncodedDefaults) -> Iterator[str]:
@@ -73,5 +60,6 @@ def _new_defaults(old: EncodedDefaults, new: EncodedDefaults) -> Iterator[str]:
 
 
 def _join(names: list[str]) -> str:
+    names = [*dict.fromkeys(names)]
     listed = ", ".join(f"{name:.200}" for name in names[:_MAX_LISTED])
     return f"{listed} and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else listed

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.labels import limits_of
+from mosaik.schema.calls.tree import Trees
 from mosaik.schema.contents import EncodedDefaults, Recorded
 
 _encode: Final = msgspec.json.Encoder(order="deterministic").encode
@@ -54,7 +56,8 @@ def revision_of(record: MachineRecord) -> int:
 @lru_cache(maxsize=16)
 def structure_of(record: MachineRecord) -> bytes:
     """Return the digest on which members agree. It covers all that the comparison reads of their code."""
-    parts = record.version, record.schema, record.is_of_machine, read_record(record).schema
+    contents = read_record(record)
+    parts = record.version, record.schema, record.is_of_machine, contents.schema, contents.marked
     return bytes(Digest.hash(_encode(parts)))
 
 
@@ -62,5 +65,9 @@ def require_well_formed(record: MachineRecord) -> None:
     """Raise `CodecError` unless a peer's record can be read."""
     try:
         structure_of(record)
+        contents = read_record(record)
+        trees = Trees(contents.calls, contents.history.deleted_arguments)
+        for part in (*trees.commands.parts.values(), *trees.queries.parts.values()):
+            _ = part.omitted, [*map(limits_of, part.labels)]
     except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
         raise CodecError(f"the schema is malformed: {error!s:.200}") from error

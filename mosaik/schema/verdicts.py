@@ -3,13 +3,16 @@
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.schema.compare import Change, Kind
 from mosaik.schema.model import Role
 
 
 class _Rule(NamedTuple):
-    """The texts are formatted with a `Change`, the `version` in force and the `next` one."""
+    """The texts are formatted with a `Change`, the `version` in force, the `next` one, and the
+    remedy that works for any change of a call `instead`.
+    """
 
     verdict: Verdict
     text: str
@@ -110,11 +113,6 @@ _RULES: Final = {
         "{subject} was removed or renamed, and {new} is new",
         f"Declare both. If it was renamed, {_CONVERT}. The next release can drop {{old}}",
     ),
-    Kind.ENUM_REPLACED: _Rule(
-        Verdict.NEEDS_MARK,
-        "{subject} is gone, and calls that hold it could be read as {new}",
-        "If the enum was renamed, restore its values. Otherwise remove it in a later release",
-    ),
     Kind.VALUE_CHANGED: _Rule(
         Verdict.NEEDS_MARK,
         f"the value of {_CHANGED}, so stored values would become other members",
@@ -176,7 +174,7 @@ _OTHER_CLASS: Final = "Restore it. Or add a class with another name, and declare
 #: The rules for what is returned, where they differ. No migration reaches a client or a cached result.
 _RULES_OF_RETURNED: Final = {
     Kind.RETIRED: _Rule(
-        Verdict.FREE, "{subject} is retired", "Clients that still read it will be refused"
+        Verdict.ADDITION, "{subject} is retired", "Clients that still read it will be refused"
     ),
     Kind.ADDED: _Rule(Verdict.FREE, "{subject} was added"),
     Kind.FIELD_ADDED: _Rule(Verdict.FREE, "{subject} was added", ends_rollback=True),
@@ -230,6 +228,109 @@ _NO_DEFAULT_OF_RETURNED: Final = _Rule(
     f"{{subject}} was added, but earlier {_RETURNED} lack it, and {{old}}",
     "Give it a constant default, as in `{new}: TYPE | None = None`",
 )
+_RETIRING_LINE: Final = "`{old}: Annotated[TYPE, Retired()] = DEFAULT`"
+_NOT_HELD: Final = "is refused, and no timer or task may hold one"
+_REPLACE: Final = "mark it with Retired(), and add one with another name. {instead}"
+#: The rules for arguments. Those for the members of an enum are the same as in the state.
+_RULES_OF_SENT: Final = {
+    Kind.CALL_REMOVED: _Rule(
+        Verdict.FREE,
+        "{subject} was removed or renamed",
+        "Callers that still send it are refused, and no timer may hold it",
+    ),
+    Kind.TASK_REMOVED: _Rule(
+        Verdict.FREE,
+        "{subject} was removed or renamed",
+        "Its pending calls wait for it. To rename it, pass the old name= to @task",
+    ),
+    Kind.MODEL_CHANGED: _Rule(Verdict.FREE, "{subject} {new} a Pydantic model"),
+    Kind.RETIRED_DELETED: _Rule(Verdict.FREE, "{subject} was retired, and is no longer declared"),
+    Kind.OMISSION_ENDED: _Rule(Verdict.FREE, "{subject} has lost {old}", ends_rollback=True),
+    Kind.CALL_ADDED: _Rule(Verdict.ADDITION, "{subject}"),
+    Kind.WIDENED: _Rule(Verdict.ADDITION, "{new} of {subject}"),
+    Kind.RETIRED: _Rule(
+        Verdict.NARROWING,
+        "{subject} is retired",
+        f"A call with another value than its default {_NOT_HELD}",
+    ),
+    Kind.NARROWED: _Rule(
+        Verdict.NARROWING,
+        "{subject} no longer accepts {old}",
+        f"A call with such a value {_NOT_HELD}",
+    ),
+    Kind.UNMARKED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was removed or renamed",
+        'If it was renamed, write `NEW_NAME: Annotated[TYPE, StoredAs("{old}")]`. To remove it, keep '
+        f"it as {_RETIRING_LINE} until that is in force. If this is older code, deploy the newer code "
+        "again",
+    ),
+    Kind.EXTRA_REMOVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} holds the extra fields of a model",
+        "Keep extra='allow'. {instead}",
+    ),
+    Kind.MOVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was moved",
+        "Restore the order, and add new fields last. {instead}",
+    ),
+    Kind.PRESENCE_CHANGED: _Rule(
+        Verdict.NEEDS_MARK, "{subject} became {new}", "Undo that. {instead}"
+    ),
+    Kind.RETYPED: _Rule(Verdict.NEEDS_MARK, _CHANGED, f"Restore its type. You can {_REPLACE}"),
+    Kind.ENUM_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} has another enum, so a call that holds {old} would run with {new}",
+        'If the members were renamed, write `__stored_as__ = {{"NEW": "OLD"}}` in the enum, and keep '
+        f"their values. Otherwise restore its type, {_REPLACE}",
+    ),
+    Kind.VALUES_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        _CHANGED,
+        "Accept both the old and the new in one release, and remove the old in the next. {instead}",
+    ),
+    Kind.TAG_REMOVED: _Rule(
+        Verdict.NEEDS_MARK,
+        _CHANGED,
+        "Calls name the class that remains, so write its name in its body: {hint}. {instead}",
+    ),
+    Kind.TEXT_LABELLED: _Rule(
+        Verdict.NEEDS_MARK,
+        _CHANGED,
+        "A call can go from str straight to a StrEnum or a Literal, without a union. For any other "
+        f"type, keep str, {_REPLACE}",
+    ),
+    Kind.RETIRED_RETYPED: _Rule(
+        Verdict.NEEDS_MARK,
+        _CHANGED,
+        "Older calls still hold the retired one, so choose another name. {instead}",
+    ),
+    Kind.RETIRED_DISPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} is retired, but another field has taken its position",
+        f"Keep {_RETIRING_LINE} in its place",
+    ),
+    Kind.RETIRED_DEFAULT_CHANGED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} is retired, but its default was changed",
+        "Restore it, or delete the line",
+    ),
+    Kind.OMISSION_ADDED: _Rule(
+        Verdict.NEEDS_MARK, "{subject} is in force without {new}", "Remove {new}"
+    ),
+    Kind.OMISSION_LOST: _Rule(Verdict.NEEDS_MARK, "{subject} has lost {old}", "Restore {old}"),
+    Kind.OMITTED_DEFAULT_CHANGED: _Rule(
+        Verdict.NEEDS_MARK,
+        "the default of {subject} was changed, but its callers leave it out",
+        "{hint}",
+    ),
+}
+_NO_DEFAULT_OF_SENT: Final = _Rule(
+    Verdict.NEEDS_MARK,
+    "{subject} is new, and has no default or one that varies",
+    "Give it a constant default, as in `{new}: TYPE | None = None`. {instead}",
+)
 _OF_LOG: Final = Role.STORED | Role.SENT | Role.RETURNED
 
 
@@ -245,15 +346,27 @@ def judge(change: Change, version: int, default_flaw: Callable[[str, str], str])
     ]
     rule = max(rules, key=lambda each: [*Verdict].index(each.verdict))
     if not change.roles & _OF_LOG:
-        rule = _for_query(rule)
+        rule = _for_query(rule, change.kind)
     words = {**change._asdict(), "old": flaw or change.old, "version": version, "next": version + 1}
+    words["instead"] = _new_call(change.call, version)
     text, advice = rule.text.format_map(words), rule.advice.format_map(words)
     return SchemaChange(rule.verdict, text, advice, rule.ends_rollback, change.subject)
 
 
+def _new_call(name: str, version: int) -> str:
+    if name.startswith(TASK_PREFIX):
+        return "Or add a task with another name, and keep this one while it has calls"
+    return (
+        f'Or make it a new command with `@command(name="{name}_v{version + 1}")`, and keep the old '
+        "method for as long as a caller or a timer needs it"
+    )
+
+
 def _rule(kind: Kind, role: Role, *, has_flaw: bool) -> _Rule:
     rule = _RULES.get(kind, _NO_RULE)
-    if role not in (Role.RETURNED, Role.QUERY_RETURNED):
+    if role in (Role.SENT, Role.QUERY_SENT):
+        return _NO_DEFAULT_OF_SENT if has_flaw else _RULES_OF_SENT.get(kind, rule)
+    if role is Role.STORED:
         return _NO_DEFAULT if has_flaw else rule
     if has_flaw:
         return _NO_DEFAULT_OF_RETURNED
@@ -262,10 +375,14 @@ def _rule(kind: Kind, role: Role, *, has_flaw: bool) -> _Rule:
     return _RULES_OF_RETURNED.get(kind, rule)
 
 
-def _for_query(rule: _Rule) -> _Rule:
-    """Nothing holds a query or its result, so only a client with other code can be refused."""
-    if rule.verdict is Verdict.NEEDS_MARK:
-        return _Rule(Verdict.FREE, rule.text, "Clients with the old code cannot use its queries")
-    if rule.verdict is Verdict.ADDITION:
+def _for_query(rule: _Rule, kind: Kind) -> _Rule:
+    """Nothing holds a query or its result, so a change can fail only a client with other code."""
+    if rule.verdict is Verdict.ADDITION and kind is not Kind.RETIRED:
         return _Rule(Verdict.FREE, f"{rule.text} was added")
-    return _Rule(Verdict.FREE, rule.text, "" if rule.advice == _UNREADABLE else rule.advice)
+    is_harmless = rule.verdict is Verdict.FREE and kind not in (
+        Kind.CALL_REMOVED,
+        Kind.REMOVED,
+        Kind.NARROWED,
+    )
+    advice = rule.advice if is_harmless else "Callers with the old code may fail"
+    return _Rule(Verdict.FREE, rule.text, advice)

@@ -6,7 +6,7 @@ from the annotations alone: a record may be an array or a map, have a tag, or le
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from mosaik.schema.node import Node
 
 
 class Retirement(Node, frozen=True):
-    """The mark `Retired()` on an argument or a field; see `mosaik.schema.calls.tree`.
+    """The mark `Retired()` on an argument or a field; see `mosaik.schema.calls.retired`.
 
     Attributes:
         default: The only value that it may have, or nothing if it must be absent.
@@ -69,12 +69,14 @@ class Form(Node, frozen=True):
         fields: Those of a record, by their keys in the encoding.
         is_model: Whether the record also lists its unset fields, as a Pydantic model does.
         values: The JSON of each member of an enum, by its stored name.
+        is_flag: Whether the enum also accepts combinations of those.
     """
 
     fields: dict[str, ShortSlot] = {}
     is_array: bool = False
     is_model: bool = False
     values: dict[str, str] = {}
+    is_flag: bool = False
 
 
 class Deleted(Node, frozen=True):
@@ -82,6 +84,10 @@ class Deleted(Node, frozen=True):
 
     slot: Slot
     forms: dict[str, tuple[Form, ...]] = {}
+
+
+#: What was deleted, by the path of its record and its key there.
+DeletedParts: TypeAlias = dict[str, dict[str, Deleted]]
 
 
 def full_slot(slot: ShortSlot) -> Slot:
@@ -94,13 +100,26 @@ def short_slot(slot: Slot) -> ShortSlot:
     return slot.labels[0] if slot.labels and slot == Slot(slot.labels[:1]) else slot
 
 
-def tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
+def _tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
     """Yield the tags of the classes that some slots and their items name."""
     for slot in slots.values():
         if isinstance(slot, Slot):
             yield from slot.enums
             yield from (each.name for each in slot.records)
-            yield from tags_in(slot.items)
+            yield from _tags_in(slot.items)
+
+
+def forms_within(
+    slots: Iterable[Mapping[str, ShortSlot]], forms: Mapping[str, tuple[Form, ...]]
+) -> dict[str, tuple[Form, ...]]:
+    """Return the forms of the classes that some slots name at any depth, by tag."""
+    found: dict[str, tuple[Form, ...]] = {}
+    pending = [tag for each in slots for tag in _tags_in(each)]
+    while pending:
+        if (tag := pending.pop()) not in found and tag in forms:
+            found[tag] = forms[tag]
+            pending += [inner for form in forms[tag] for inner in _tags_in(form.fields)]
+    return dict(sorted(found.items()))
 
 
 def renamed_slots(

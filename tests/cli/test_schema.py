@@ -238,12 +238,14 @@ async def test_check_against_a_file_lists_defaults_and_queries_as_free(project: 
     )
     project.edit({'of: str = ""': 'of: str = "", n: int = 0'})
     status, text = await project.check("--against shop.json --json")
-    change = {"verdict": "addition", "text": "argument Shop.size(n)"}
+    change = {"verdict": "free", "text": "argument Shop.size(n) was added"}
     assert (status, json.loads(text)) == (
         0,
         {
             "deployable": True,
-            "changes": [change | {"advice": "", "ends_rollback": False, "subject": ""}],
+            "changes": [
+                change | {"advice": "", "ends_rollback": False, "subject": "argument Shop.size(n)"}
+            ],
         },
     )
 
@@ -385,7 +387,7 @@ async def test_check_says_that_a_member_is_too_old_for_it(
         ),
         ('"version": 1', '"version": 0', "$.version"),
         ('"signature": "', '"signature": "x', "is no schema file"),
-        ('"put.count": "int"', '"put.count": "int, default zz"', "is no schema file"),
+        ('"count": "int"', '"count": {"default": "zz"}', "is no schema file"),
         ('"kind": "record"', '"kind": "record", "new": 1', "unknown field `new`"),
         ('"name": "dict"', '"name": "heap"', "no container 'heap'"),
         ('"name": "dict"', '"name": "list"', "no container 'list' has 2"),

@@ -51,7 +51,7 @@ def test_client_of_older_members_may_use_only_their_version() -> None:
             process.run(lambda client: client.query(New.value()))
         assert process.run(lambda client: client.execute(New.add(1))).result == 1
 
-        with pytest.raises(GroupMismatch, match=r"add\.by"):
+        with pytest.raises(GroupMismatch, match=r"add\(by\)"):
             clients.new(machine=Edited).run(lambda client: client.connect())
 
 

@@ -130,7 +130,7 @@ def written_by(code: Any) -> dict[str, Any]:
     commands = CommandCodec(machine)
     internals: Any = internals_of(machine)
     return {
-        "schema": internals.schema(2) | internals.queries.schema(2),
+        "schema": (internals.commands.tree(2), internals.queries.tree(2)),
         "call": Codec[Any](machine.command_type).encode_canonical(code.CALL, keep_zones=True),
         "query": Codec[Any](machine.query_type).encode(code.Shop.get(1)),
         "key": commands.encode_key("key", commands.encode_checked(code.CALL)),

@@ -1,6 +1,7 @@
 """Convert the record of a machine's version and schema."""
 
 from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -11,8 +12,11 @@ from mosaik.admin.convert.times import Times
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.calls.tree import RETIRED_PREFIX, Retirement
 from mosaik.schema.recorded import read_record, with_contents
+from mosaik.schema.wire import Retirement
+
+#: In the text of mosaik 0.12, starts the path of the item that holds the `Retirement` of a part.
+RETIRED_PREFIX: Final = "@retired:"
 
 
 def convert_record(old: OldRecord) -> MachineRecord:

@@ -9,7 +9,6 @@ All other bytes stay as they are.
 """
 
 import re
-from collections.abc import Mapping
 from datetime import datetime, time, timedelta, timezone, tzinfo
 from functools import cache
 from itertools import cycle
@@ -37,8 +36,8 @@ _UNTYPED: Final = frozenset(("any", "json", "raw"))
 class Times:
     """The conversion of the calls that a schema describes."""
 
-    def __init__(self, schema: Mapping[str, str]) -> None:
-        self._tree = Tree(schema)
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
 
     def in_call(self, call: bytes) -> bytes:
         """Convert a call that a timer or a task holds."""

@@ -36,7 +36,7 @@ from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.record_changes import describe_record_changes
-from mosaik.schema.recorded import require_well_formed, revision_of
+from mosaik.schema.recorded import read_record, require_well_formed, revision_of
 from mosaik.state.changes import RowChange, touched_by
 from mosaik.state.text import value_text
 from mosaik.state.values import StandIns
@@ -162,7 +162,10 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
     }
     try:
         if (record := machine_record_of(item)) is not None:
-            return {**fields, "payload": {"version": record.version, "schema": dict(record.schema)}}
+            require_well_formed(record)
+            described = msgspec.to_builtins(read_record(record).calls)
+            schema = described if record.is_of_machine else dict(record.schema)
+            return {**fields, "payload": {"version": record.version, "schema": schema}}
         if item.kind is EntryKind.MIGRATION:
             # Its rows may hold secrets. The entry that completes it shows them decoded.
             return fields

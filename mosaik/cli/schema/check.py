@@ -14,9 +14,8 @@ from mosaik.machines.machine.evaluation.contradictions import contradicted_defau
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.primitives.machine_record import MachineRecord, Schema
-from mosaik.schema.calls.compare import command_names, compare_calls
-from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals, needs_mark
 
 #: What an edited default applies to.
@@ -35,8 +34,6 @@ def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]
         return [other]
     earlier = [tuple(sorted(each.items())) for each in file.earlier_commands]
     changes = _compare(kind, record, earlier)
-    if file.version <= kind.code.version:
-        changes += _compare_queries(kind, file)
     if not describe_refusals(changes):  # Otherwise a default may differ only because its type does.
         changes += _edited_defaults(file, describe_machine(kind))
     return _by_verdict(changes)
@@ -110,7 +107,7 @@ def removed_commands(kind: MachineKind, record: MachineRecord) -> list[str]:
         return []
     declared = {each.method.name for each in runner.definition.commands.values()}
     declared |= {each.name for each in runner.definition.tasks.values()}
-    return sorted(command_names(dict(record.schema)) - declared)
+    return sorted(recorded_calls(record).calls.keys() - declared)
 
 
 def _other_machine(kind: MachineKind, record: MachineRecord, other: str) -> SchemaChange | None:
@@ -131,22 +128,6 @@ def _compare(
         if refused := [each for each in changes if each.verdict is Verdict.NEEDS_MARK]:
             return refused
     return kind.code.compare(record)
-
-
-def _compare_queries(kind: MachineKind, file: SchemaFile) -> Iterator[SchemaChange]:
-    """A query is in no record. So no node refuses a change of one, but its callers may notice it."""
-    if (runner := runner_of(kind.machine)) is None:
-        return
-    definition, version = runner.definition, kind.code.version
-    queries = definition.query_calls.tagged_like(version, file.queries)
-    own = queries.schema(version)
-    defaults = call_defaults(queries.union, version, own.keys() - file.queries.keys())
-    name = type(kind.machine).__name__
-    for change in compare_calls(name, file.queries, own, defaults, file.version, kind="query"):
-        if change.verdict in (Verdict.NARROWING, Verdict.NEEDS_MARK):
-            yield change._replace(verdict=Verdict.FREE, advice="Callers with the old code may fail")
-        else:
-            yield change._replace(ends_rollback=False)
 
 
 def _edited_defaults(file: SchemaFile, own: SchemaFile) -> list[SchemaChange]:

@@ -5,7 +5,6 @@ change, and the file shows them only as text.
 """
 
 import json
-import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,10 +14,7 @@ from mosaik.cli.schema.defaults import describe_defaults
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
-from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.machine_record import MachineRecord, MachineVersion
-from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
-from mosaik.schema.calls.tree import tree_of
 from mosaik.schema.contents import Recorded
 from mosaik.schema.model import Container, Schema, tag_of
 from mosaik.schema.recorded import require_well_formed, with_contents
@@ -28,9 +24,15 @@ FORMAT: Final = 2
 MAX_FILE_BYTES: Final = 8 << 20
 _REMEDY: Final = "Write it again from the deployed code, with `mosaik schema dump MODULE:CLASS`"
 #: The keys of the tables whose items take one line each.
-_TABLES: Final = ("attributes", "fields", "members", "arguments", "task_arguments")
-#: Within a shape, a literal text or else what precedes the name of the call: in its tag, or in a reference.
-_BEFORE_CALL: Final = rf"""("(?:\\.|[^"\\])*")|(^record with {NAME_FIELD}='|same as )"""
+_TABLES: Final = (
+    "attributes",
+    "fields",
+    "members",
+    "arguments",
+    "task_arguments",
+    "wire",
+    "values",
+)
 
 
 class _Format(msgspec.Struct):
@@ -45,9 +47,9 @@ class SchemaFile(
     Attributes:
         mosaik_schema: The number of the file's format.
         machine: The name of the class. The `signature`, in hex, identifies the machine.
-        earlier_commands: The commands from version 1 on, for a plain `StateMachine`, which replays them.
-        tasks: Their calls. The record has them among the commands, with `TASK_PREFIX`.
-        state: None for a plain `StateMachine`, of which only the commands are known.
+        commands: Those of a plain `StateMachine`, of which nothing else is known.
+        earlier_commands: Likewise from version 1 on, because it replays them.
+        schema: The description of a `Machine`.
         defaults: The result of `describe_defaults`.
     """
 
@@ -55,30 +57,16 @@ class SchemaFile(
     machine: str
     signature: str
     version: MachineVersion
-    commands: dict[str, str]
+    commands: dict[str, str] = {}
     earlier_commands: list[dict[str, str]] = []
-    queries: dict[str, str] = {}
-    tasks: dict[str, str] = {}
-    state: Schema | None = None
+    schema: Schema | None = None
     defaults: dict[str, dict[str, Any]] = {}
 
     def record(self) -> MachineRecord:
         """Return the record that a group of this code would have, without the values of its defaults."""
-        schema = tuple(
-            sorted((self.commands | _replace_prefix(self.tasks, "", TASK_PREFIX)).items())
-        )
-        record = MachineRecord(self.version, bytes.fromhex(self.signature), schema)
-        return record if self.state is None else with_contents(record, Recorded(self.state))
-
-
-def _replace_prefix(calls: dict[str, str], old: str, new: str) -> dict[str, str]:
-    """Return the calls whose names have a prefix, with another one."""
-    pattern = re.compile(_BEFORE_CALL + re.escape(old))
-    return {
-        new + path.removeprefix(old): pattern.sub(lambda it: it[1] or it[2] + new, shape)
-        for path, shape in calls.items()
-        if path.startswith(old)
-    }
+        commands = tuple(sorted(self.commands.items()))
+        record = MachineRecord(self.version, bytes.fromhex(self.signature), commands)
+        return record if self.schema is None else with_contents(record, Recorded(self.schema))
 
 
 def describe_machine(kind: MachineKind) -> SchemaFile:
@@ -97,17 +85,9 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
         return msgspec.structs.replace(described, earlier_commands=earlier)
     return msgspec.structs.replace(
         described,
-        commands={path: it for path, it in record.schema if not path.startswith(TASK_PREFIX)},
-        tasks=_replace_prefix(described.commands, TASK_PREFIX, ""),
-        queries=query_schema(runner.definition, record.version),
-        state=runner.definition.description,
+        schema=runner.definition.description,
         defaults=describe_defaults(runner.definition, record),
     )
-
-
-def query_schema(definition: Definition, version: int) -> dict[str, str]:
-    """Describe the queries as `Definition.schema` does the commands."""
-    return dict(sorted(definition.query_schema(version).items()))
 
 
 def format_file(described: SchemaFile) -> str:
@@ -120,6 +100,8 @@ def _format(value: Any, key: str, indent: str) -> str:
     inner = indent + "  "
     if key == "earlier_commands":
         return json.dumps(value, indent=2).replace("\n", f"\n{indent}")
+    if key == "wire" and value.__class__ is not dict:  # the forms of a class
+        return "[" + ", ".join(_format(each, "", indent) for each in value) + "]"
     if value.__class__ is not dict or not value:
         return json.dumps(value)
     lines = (
@@ -148,11 +130,8 @@ def read_file(path: Path) -> SchemaFile:
             )
         described = msgspec.convert(parsed, SchemaFile)
         require_well_formed(described.record())
-        if described.state is not None:
-            _require_known_types(described.state)
-            for calls in (described.commands, described.queries, described.tasks):
-                for part in tree_of(calls).parts.values():
-                    _ = part.omitted
+        if described.schema is not None:
+            _require_known_types(described.schema)
     except ConfigError:
         raise
     except (CodecError, msgspec.MsgspecError, RecursionError, SyntaxError, ValueError) as error:
@@ -160,10 +139,14 @@ def read_file(path: Path) -> SchemaFile:
     return described
 
 
-def _require_known_types(state: Schema) -> None:
-    fields = [each for cls in state.classes.values() for each in cls.fields.values()]
-    for each in state.reachable(it.type for it in (*state.attributes.values(), *fields)):
-        if (tag := tag_of(each)) and tag not in state.classes:
+def _require_known_types(schema: Schema) -> None:
+    fields = [each for cls in schema.classes.values() for each in cls.fields.values()]
+    types = [each.type for each in (*schema.attributes.values(), *fields)]
+    types += [
+        of for each in schema.calls.values() for of in (each.result, *each.arguments.values())
+    ]
+    for each in schema.reachable((*types, schema.events, schema.rejections)):
+        if (tag := tag_of(each)) and tag not in schema.classes:
             raise CodecError(f"the class {tag!r} is not described")
         if isinstance(each, Container) and each.name != "tuple":
             classes, count = CONTAINERS.get(each.name), len(each.arguments)

@@ -407,7 +407,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         definition = self.__definition
         return Internals(
             definition.required_version,
-            definition.schema,
+            lambda _: {},  # The record has its description instead.
             definition.result_type,
             self._mosaik_runner.history,
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),

@@ -1,1 +1,1 @@
-"""The calls of a `Machine` across changes of its code: their schemas, defaults and payloads."""
+"""The calls of a `Machine` across changes of its code: their paths, defaults and payloads."""

@@ -24,11 +24,18 @@ from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError
 from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
 from mosaik.schema.calls.defaults import call_defaults
-from mosaik.schema.calls.editor import Editor, Edits, with_fingerprint_times
-from mosaik.schema.calls.members import is_narrowed
+from mosaik.schema.calls.editor import (
+    Editor,
+    Edits,
+    Lacking,
+    time_as_filled,
+    time_as_given,
+    with_fingerprint_times,
+)
+from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.retired import retired_defaults
 from mosaik.schema.calls.tags import unknown_tags, untagged_parts
-from mosaik.schema.calls.tree import Pairs, Part, Record, tree_of
+from mosaik.schema.calls.tree import Pairs, Part, Record, Tree, Trees
 
 
 def fingerprint_of(canonical: bytes) -> bytes:
@@ -45,49 +52,66 @@ class Calls(NamedTuple):
     machine: str
     kind: str
     union: Any
-    describe: Callable[[int, frozenset[str | int]], Mapping[str, str]]
+    describe: Callable[[int, frozenset[str | int]], Trees]
     untagged: frozenset[str | int] = frozenset()
 
-    def schema(self, version: int) -> Mapping[str, str]:
-        return self.describe(version, self.untagged)
+    def tree(self, version: int) -> Tree:
+        return self.of_kind(self.describe(version, self.untagged))
 
-    def tagged_like(self, version: int, receiver: Mapping[str, str]) -> "Calls":
+    def of_kind(self, trees: Trees) -> Tree:
+        return trees.queries if self.kind == "query" else trees.commands
+
+    def tagged_like(self, version: int, receiver: Trees) -> "Calls":
         """Return these calls without the tags that the receiver lacks; see `mosaik.schema.calls.tags`."""
-        if self.untagged or not (tags := unknown_tags(self.schema(version), receiver)):
+        if self.untagged:
+            return self
+        own = self.describe(version, self.untagged)
+        tags = unknown_tags(own.commands, receiver.commands)
+        if not (tags := tags | unknown_tags(own.queries, receiver.queries)):
             return self
         members = (without_tags(each, tags) for each in union_members(self.union))
         return self._replace(union=reduce(lambda one, other: one | other, members), untagged=tags)
+
+    def default_flaw(self, version: int, path: str) -> str:
+        """Say why calls cannot leave out an argument or a field, or return ""; see `judge`."""
+        return "" if call_defaults(self.union, version, {path}) else "it has no constant default"
 
     def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
         """Return the function that turns what the code encodes into one of these calls."""
         if not self.untagged:
             return bytes
-        tree = tree_of(self.describe(version, frozenset()))
-        edits = Edits(untagged=untagged_parts(tree, tree_of(self.schema(version))))
+        tree = self.of_kind(self.describe(version, frozenset()))
+        edits = Edits(untagged=untagged_parts(tree, self.tree(version)))
         return Editor(self.machine, self.kind, tree, edits).apply
 
-    def adapter(self, version: int, receiver: Mapping[str, str]) -> "Adapter | None":
-        """Return the adapter from a version to the receiver's schema, or None if they are equal."""
-        return None if self.schema(version) == receiver else Adapter(self, version, receiver)
+    def adapter(
+        self, version: int, receiver: Trees, refused: Mapping[str, str] = {}
+    ) -> "Adapter | None":
+        """Return the adapter from a version to the receiver's calls, or None if it would do nothing."""
+        if self.tree(version) == self.of_kind(receiver) and not refused:
+            return None
+        return Adapter(self, version, receiver, refused=refused)
 
 
 class Adapter:
     """Adapts the calls of one version to a receiver.
 
     ``added`` has the defaults that the receiver has recorded for its added parts, by path. Such a part need
-    not be in force.
+    not be in force. ``refused`` says what the receiver lacks for some calls, by their names.
     """
 
     def __init__(
         self,
         calls: Calls,
         version: int,
-        receiver: Mapping[str, str],
+        receiver: Trees,
         added: Mapping[str, bytes] = {},
+        refused: Mapping[str, str] = {},
     ) -> None:
         self._calls = calls = calls.tagged_like(version, receiver)
         self.without_tags: Final = calls.tag_remover(version)
-        own, other = tree_of(calls.schema(version)), tree_of(receiver)
+        self._refused = refused
+        own, other = calls.tree(version), calls.of_kind(receiver)
         pairs = Pairs(other, own)
         new = [*pairs.new_fields()]
         defaults = call_defaults(calls.union, version, {part.path for part in new}, added)
@@ -109,7 +133,7 @@ class Adapter:
             omit=omit,
             plain={ours for theirs, ours in pairs.records if ours.is_model and not theirs.is_model},
             lacking=lacking.union(new),
-            narrower={ours: theirs for theirs, ours in pairs.parts if is_narrowed(ours, theirs)},
+            narrower={ours: theirs for theirs, ours in pairs.parts if ours.is_narrowed_by(theirs)},
         )
         editor = partial(Editor, calls.machine, calls.kind, own)
         self._strict = editor(edits)
@@ -133,14 +157,19 @@ class Adapter:
     def _fingerprint_editors(self) -> tuple[Editor, Editor]:
         """Those of `_earliest` for a canonical command, in which a time has its `fingerprint_text`."""
         fill, omit = (
-            {part: with_fingerprint_times(part, value) for part, value in defaults.items()}
-            for defaults in (self._spelled_out, self._omitted)
+            {part: with_fingerprint_times(part, value, write) for part, value in defaults.items()}
+            for defaults, write in (
+                (self._spelled_out, time_as_filled),
+                (self._omitted, time_as_given),
+            )
         )
         editor = partial(Editor, self._calls.machine, self._calls.kind)
         return editor(self._other, Edits(fill=fill)), editor(self._own, Edits(omit=omit))
 
     def adapt(self, call: bytes) -> bytes:
         """Return a call in the receiver's terms, or raise `Lacking`."""
+        if self._refused and (lacking := self._refused.get(name_in(call))):
+            raise Lacking(lacking)
         return self._strict.apply(self.without_tags(call))
 
     def with_retired(self, call: bytes) -> bytes:

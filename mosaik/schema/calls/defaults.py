@@ -11,11 +11,11 @@ from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import UNVERSIONED, fields_of
-from mosaik.encoding.schema import describe_schema, described_fields
+from mosaik.encoding.schema import described_fields
 from mosaik.encoding.wire_type import EXTRA_FIELDS, extended, omitted_tags, without_tags
-from mosaik.errors import CodecError, ConfigError
-from mosaik.schema.calls.retired import deleted_items, retired_defaults
-from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Retirement, tree_of
+from mosaik.errors import CodecError
+from mosaik.schema.calls.retired import deleted_parts, retired_defaults
+from mosaik.schema.calls.tree import Pairs, Tree, Trees
 
 
 def call_defaults(
@@ -76,28 +76,6 @@ def encoded_field_default(call: Any, cls: Any, name: str) -> bytes:
     return b""
 
 
-def describe_retirements(call: Any, version: int) -> dict[str, str]:
-    """Return the items that `Retired()` adds to the schema of a call, or raise `ConfigError`."""
-    described = described_fields(call, version)
-    items: dict[str, str] = {}
-    for record in tree_of(describe_schema(call, version)).records:
-        keys = {described[part.path][1]: key for key, part in record.fields.items()}
-        for part in record.fields.values():
-            cls, name = described[part.path]
-            fields = fields_of(cls)
-            if not any(it.name == name and it.retired == UNVERSIONED for it in fields):
-                continue
-            default = encoded_field_default(call, cls, name)
-            if not default and not part.is_optional:
-                raise ConfigError(
-                    f"{cls.__name__}.{name} is retired, so it needs a constant default of its type, "
-                    f'as in `{name}: Annotated[str, Retired()] = ""`'
-                )
-            order = tuple(keys[it.name] for it in fields if it.name in keys)
-            items[RETIRED_PREFIX + part.path] = str(Retirement(default, order))
-    return items
-
-
 def optional_paths(call_type: Any, version: int) -> set[str]:
     """Return the paths that have any default. It calls no factory."""
     return {
@@ -108,24 +86,19 @@ def optional_paths(call_type: Any, version: int) -> set[str]:
     }
 
 
-def added_paths(recorded: Mapping[str, str], code: Mapping[str, str]) -> set[str]:
-    """Return the paths of the arguments and fields that ``code`` adds to the calls of ``recorded``."""
-    return {part.path for part in Pairs(tree_of(recorded), tree_of(code)).new_fields()}
-
-
 def added_defaults(
     call_type: Any, version: int, pairs: Pairs, earlier: Mapping[str, bytes]
 ) -> dict[str, bytes]:
     """Return the defaults of the unmarked parts that only the second tree has. ``earlier`` ones are kept."""
-    paths = {part.path for part in pairs.new_fields() if part.since == 1}
+    paths = {part.path for part in pairs.new_fields() if part.slot.since == 1}
     return call_defaults(call_type, version, paths, earlier)
 
 
 def omissible_defaults(
     call_type: Any,
     version: int,
-    recorded: Mapping[str, str],
-    code: Mapping[str, str],
+    recorded: Tree,
+    code: Trees,
     earlier: Mapping[str, bytes],
 ) -> dict[str, bytes]:
     """Return the defaults of what timers and older callers may lack once ``code`` replaces ``recorded``.
@@ -133,13 +106,12 @@ def omissible_defaults(
     That is the new parts, those that have lost their `Since`, and the ``earlier`` ones, whose paths may have
     changed. ``code`` is the schema of ``call_type`` in ``version``. It holds the default of a `Since` itself.
     """
-    deleted = deleted_items(recorded, code)
-    pairs = Pairs(tree_of(recorded), tree_of({**code, **deleted}))
+    pairs = Pairs(recorded, Tree(code.schema, deleted_parts(recorded, code.commands)))
     defaults = added_defaults(call_type, version, pairs, earlier)
     for old, new in pairs.parts:
         if default := earlier.get(old.path) or (not new.default and old.omitted):
             defaults[new.path] = default
-    for part, default in retired_defaults(tree_of(code)).items():
+    for part, default in retired_defaults(code.commands).items():
         if defaults.get(part.path, default) != default:  # It can stand for no other value now.
             del defaults[part.path]
     return defaults

@@ -6,7 +6,7 @@ part was removed is thus exactly the call that the earlier code encodes.
 """
 
 import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, time
 from itertools import chain
@@ -17,9 +17,10 @@ from msgspec.msgpack import Ext, decode, encode
 
 from mosaik.encoding.canonical import container_header, split_encoded
 from mosaik.encoding.clocks import fingerprint_text, read_clock
-from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD, UNSET_FIELDS
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD, UNSET_FIELDS, extended
 from mosaik.errors import CodecError
-from mosaik.schema.calls.members import has_text_form, kind_of_constant
+from mosaik.schema.calls.labels import is_within_limits, kind_of, kind_of_constant, limits_of
 from mosaik.schema.calls.names import describe_call, name_in
 from mosaik.schema.calls.tree import Part, Record, Tree
 
@@ -35,6 +36,10 @@ _KINDS: Final[dict[type, set[str]]] = {
     list: {"array", "set", "tuple"},
     dict: {"map"},
 }
+
+
+#: Encodes a time, given its label in a `TextForm`, its text and its class.
+TimeWriter = Callable[[str, str, Any], bytes]
 
 
 class Lacking(Exception):
@@ -101,6 +106,10 @@ class Editor:
         other = self._edits.narrower.get(part)
         if other is not None and (member := _find_new_member(part, other, record, value)):
             what = "None in the type" if member == "null" else f"the member {member:.100}"
+            if limits := [
+                it for it in other.labels if limits_of(it) and kind_of(it) == kind_of(member)
+            ]:
+                what = f"a value outside {limits[0]:.100} in the type"
             raise Lacking(f"{what} of {part.describe(self._machine)}")
         if items is None:
             if part in self._edits.closed and _is_unlisted(part, scalar := decode(value)):
@@ -200,42 +209,52 @@ def _children(owner: Part | Record) -> Iterator[Part | Record]:
     return chain(owner.items.values(), owner.records.values())
 
 
-def with_fingerprint_times(part: Part | None, encoded: Any) -> bytes:
-    """Return the canonical encoding of a part's value with the `fingerprint_text` of each time."""
+def with_fingerprint_times(part: Part | None, encoded: Any, write: TimeWriter) -> bytes:
+    """Return the canonical encoding of a part's value, with what ``write`` makes of the text of each time."""
     if part is None:
         return bytes(encoded)
     is_map, items = split_encoded(encoded)
     if items is None:
-        return _fingerprint_scalar(part, encoded)
+        return _fingerprint_scalar(part, encoded, write)
     if (record := _record_of(part, is_map, items)) is not None:
         fields = dict(record.keyed_fields)
         for at in range(1, len(items), 2) if is_map else range(len(items)):
             field = fields.get(decode(items[at - 1]) if is_map else at)
-            items[at] = msgspec.Raw(with_fingerprint_times(field, items[at]))
+            items[at] = msgspec.Raw(with_fingerprint_times(field, items[at], write))
         return _joined(items, is_map=is_map)
     edited = [
-        with_fingerprint_times(_item_of(part, at, is_map=is_map), item)
+        with_fingerprint_times(_item_of(part, at, is_map=is_map), item, write)
         for at, item in enumerate(items)
     ]
     if edited == [*map(bytes, items)]:
         return bytes(encoded)
     if is_map:
         edited = [*chain(*sorted(zip(edited[::2], edited[1::2], strict=True)))]
-    elif "set" in map(_kind_of, part.labels):
+    elif "set" in map(kind_of, part.labels):
         edited.sort()
     return _joined(edited, is_map=is_map)
 
 
-def _fingerprint_scalar(part: Part, encoded: Any) -> bytes:
-    if isinstance(text := decode(encoded), str) and text.endswith("]"):
+def _fingerprint_scalar(part: Part, encoded: Any, write: TimeWriter) -> bytes:
+    if isinstance(text := decode(encoded), str):
         for cls in datetime, time:
-            label = f"@{cls.__name__}:" if has_text_form(part) else ""
-            is_time = (
-                text.startswith(label) if label else cls.__name__ in map(_kind_of, part.labels)
-            )
-            if is_time:
-                return encode(label + fingerprint_text(read_clock(text.removeprefix(label), cls)))
+            label = f"@{cls.__name__}:" if part.has_text_form else ""
+            if text.startswith(label) if label else cls.__name__ in map(kind_of, part.labels):
+                return write(label, text.removeprefix(label), cls)
     return bytes(encoded)
+
+
+def time_as_filled(label: str, text: str, cls: Any) -> bytes:
+    """Encode the default of a deleted part for a fingerprint. Groups have stored those, so it must stay."""
+    return encode(label + (fingerprint_text(read_clock(text, cls)) if text.endswith("]") else text))
+
+
+def time_as_given(label: str, text: str, cls: Any) -> bytes:
+    """Encode a time as the canonical command has it. Outside a union, that is without its zone."""
+    if label:
+        return time_as_filled(label, text, cls)
+    codec = Codec[Any](extended(cls))
+    return codec.encode_canonical(read_clock(text, cls), for_fingerprint=True)
 
 
 def _item_of(part: Part, at: int, *, is_map: bool) -> Part | None:
@@ -277,31 +296,29 @@ def _find_new_member(part: Part, other: Part, record: Record | None, encoded: An
     kinds, added = _KINDS.get(value.__class__, set()), part.labels - other.labels
     if value.__class__ is int and "int" in added and float(value) != value:
         kinds = {"int"}  # A float would round it.
-    if not has_text_form(other) and not kinds.isdisjoint(map(_kind_of, other.labels)):
+    sized = value if items is None else items[:: 1 + is_map]
+    alike = [] if other.has_text_form else [it for it in other.labels if kind_of(it) in kinds]
+    if any(is_within_limits(label, sized) for label in alike):
         return ""
     with suppress(TypeError):  # It is no constant.
         if (constant := json.dumps(value)) in part.labels | other.labels:
             return constant if constant in added else ""
     if value.__class__ is int and value & _flags(added) & ~_flags(other.labels):
         return f"flag {value}"
-    return min((label for label in added if _kind_of(label) in kinds), default="")
+    return min((label for label in added if kind_of(label) in kinds), default="")
 
 
 def _is_unlisted(part: Part, value: Any) -> bool:
     """Return True for a scalar that only the ``_missing_`` of an enum could accept."""
     if value.__class__ not in (int, str) or json.dumps(value) in part.labels:
         return False
-    if isinstance(value, str) and has_text_form(part):
+    if isinstance(value, str) and part.has_text_form:
         start = json.dumps(value.partition(":")[0] + ":").removesuffix('"')
         return any(label.startswith(start) for label in part.labels)
     if isinstance(value, int) and (flags := _flags(part.labels)):
         return bool(value & ~flags)
     has_constants = type(value).__name__ in map(kind_of_constant, part.labels)
-    return has_constants and type(value).__name__ not in map(_kind_of, part.labels)
-
-
-def _kind_of(label: str) -> str:
-    return label.partition("{")[0].partition(" ")[0]
+    return has_constants and type(value).__name__ not in map(kind_of, part.labels)
 
 
 def _flags(labels: set[str]) -> int:
@@ -322,7 +339,7 @@ def _is_same(part: Part | None, one: Any, other: Any) -> bool:
         return {type(first), type(second)} == {int, float} and bool(first == second)
     if ours is None or theirs is None or is_map != is_other_map or len(ours) != len(theirs):
         return False
-    if not is_map and part is not None and "set" in map(_kind_of, part.labels):
+    if not is_map and part is not None and "set" in map(kind_of, part.labels):
         return sorted(map(bytes, ours)) == sorted(map(bytes, theirs))
     if not is_map:
         return all(

@@ -2,41 +2,47 @@
 
 Theory of operation
 -------------------
-A retired part stays in the schema, and gets one more item there, its `Retirement`. Once that item is
-recorded, the part can have only its default.
+A retired part stays in the schema, where it gets a `Retirement`. Once that is recorded,
+the part can have only its default.
 
 The line may then be deleted. But timers, tasks and older callers still hold the part, and so do the
-fingerprints of idempotency keys. The record therefore keeps the items of the part for good, beside the schema
+fingerprints of idempotency keys. The record's history therefore keeps the part for good, beside the schema
 on which members agree; see `recorded_calls`. Code without the line drops the part before it decodes a call.
 """
 
-from collections.abc import Mapping
-
-from msgspec.structs import replace
+from functools import lru_cache
 
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Part, Tree, tree_of
+from mosaik.schema.calls.tree import Pairs, Part, Tree, Trees
 from mosaik.schema.recorded import read_record
+from mosaik.schema.wire import Deleted, DeletedParts, forms_within
 
 
-def recorded_calls(record: MachineRecord) -> dict[str, str]:
-    """Return the schema of the calls in a record, including the deleted parts."""
-    return dict(record.schema) | read_record(record).history.deleted_arguments
+@lru_cache(maxsize=16)
+def recorded_trees(record: MachineRecord) -> Trees:
+    """Return the calls in a record, including the deleted parts."""
+    contents = read_record(record)
+    return Trees(contents.calls, contents.history.deleted_arguments)
 
 
-def deleted_items(recorded: Mapping[str, str], code: Mapping[str, str]) -> dict[str, str]:
-    """Return the items of the retired parts that ``code`` lacks, with their paths in that schema."""
-    items: dict[str, str] = {}
-    for old, new in Pairs(tree_of(recorded), tree_of(code)).records:
-        for name, part in old.fields.items():
-            if part.retired is None or name in new.fields:
+def recorded_calls(record: MachineRecord) -> Tree:
+    """Return the commands and tasks in a record, including the deleted parts."""
+    return recorded_trees(record).commands
+
+
+def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:
+    """Return the retired parts that ``code`` lacks, by the paths that their records have in it."""
+    found: DeletedParts = {}
+    for old, new in Pairs(recorded, code).records:
+        for key, part in old.fields.items():
+            if part.retired is None or key in new.fields:
                 continue
-            path = f"{new.path}.{name}"
-            items[RETIRED_PREFIX + path] = str(replace(part.retired, is_deleted=True))
-            for inner, shape in recorded.items():
+            forms = forms_within([{key: part.slot}], recorded.forms)
+            found.setdefault(new.path, {})[key] = part.deleted or Deleted(part.slot, forms)
+            for inner, parts in recorded.deleted.items():
                 if inner == part.path or inner.startswith((f"{part.path}.", f"{part.path}[")):
-                    items[path + inner.removeprefix(part.path)] = shape
-    return dict(sorted(items.items()))
+                    found[f"{new.path}.{key}{inner.removeprefix(part.path)}"] = parts
+    return dict(sorted(found.items()))
 
 
 def retired_defaults(tree: Tree) -> dict[Part, bytes]:

@@ -12,12 +12,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from mosaik.encoding.wire_type import TAG_FIELD
-from mosaik.schema.calls.tree import Layout, Pairs, Part, Record, Tree, tree_of
+from mosaik.schema.calls.tree import Layout, Pairs, Part, Record, Tree
 
 
-def unknown_tags(own: Mapping[str, str], receiver: Mapping[str, str]) -> frozenset[str | int]:
+def unknown_tags(own: Tree, receiver: Tree) -> frozenset[str | int]:
     """Return the tags of the classes in whose place the receiver has a record without one."""
-    parts = untagged_parts(tree_of(own), tree_of(receiver)) if own != receiver else ()
+    parts = untagged_parts(own, receiver) if own != receiver else ()
     return frozenset(tag for tag in map(_optional_tag, parts) if tag is not None)
 
 

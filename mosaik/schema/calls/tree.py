@@ -1,33 +1,32 @@
-"""Parse the schema text from `describe_schema` into a tree of calls, arguments and fields.
+"""The calls of a `Schema` as a tree of arguments and fields, each with a path such as `put.order.note`.
 
-Logs and clients hold that text, so it cannot change, and this module reads it as it is.
-A record that contains itself is described once, and the tree then has a cycle.
+The log has defaults and retirements by these paths, and fingerprints depend on those, so a path can never
+change. A class has a node for each place where it occurs. But one that contains itself has a single node in
+each call, at its first place, and the tree then has a cycle.
 """
 
-import ast
 import json
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
-import msgspec
-
-from mosaik.schema.calls.names import TASK_PREFIX
-
-#: Starts the path of the item that holds the `Retirement` of a part.
-RETIRED_PREFIX: Final = "@retired:"
-_NOTES: Final = re.compile(
-    r"(?:, at position (\d+))?(?:, since (\d+))?(?:, default (\w+))?(, optional)?\Z"
+from mosaik.schema.calls.labels import covers, kind_of, kind_of_constant, limits_of
+from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.schema.model import Schema
+from mosaik.schema.wire import (
+    Deleted,
+    DeletedParts,
+    Form,
+    Nested,
+    Retirement,
+    ShortSlot,
+    Slot,
+    full_slot,
 )
-_TEXT: Final = r'"(?:\\.|[^"\\])*"'
-_LABELS: Final = re.compile(rf"((?:{_TEXT}|.)+?)(?: \| |\Z)")
-_RECORD: Final = re.compile(r"(record|model|tuple)(?: with (.+?)=('.*'|\".*\"|-?\d+))?")
-#: A member of a `TextForm` that lists its values, and one of those.
-_TEXT_MEMBER: Final = re.compile(rf"(@\w+:)((?:(?:{_TEXT}|-?\d+),?)+)")
-_TEXT_VALUE: Final = re.compile(rf"{_TEXT}|-?\d+")
-_SAME_AS: Final = "same as "
+
+#: The most arguments, fields and items of all calls. A few nested classes can occur in very many places.
+MAX_PARTS: Final = 200_000
 #: None, an empty map and an empty array.
 _EMPTY: Final = ("c0", "80", "90")
 
@@ -46,21 +45,11 @@ class Layout(NamedTuple):
         return kind if self.tag is None else f"{kind} with {self.tag_field}={self.tag!r}"
 
 
-class Retirement(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The mark `Retired()` in a schema; see `mosaik.schema.calls.retired`.
+class Meaning(NamedTuple):
+    """The members that have one value in the enum with a `tag`. All but the first are aliases."""
 
-    Attributes:
-        default: The only value that the part may have, or nothing if it must be absent.
-        order: The fields of its record as they were declared, which is their order in a fingerprint.
-        is_deleted: Whether the code that was recorded last lacks the part.
-    """
-
-    default: bytes
-    order: tuple[str, ...]
-    is_deleted: bool = False
-
-    def __str__(self) -> str:
-        return msgspec.json.encode(self).decode()
+    tag: str
+    names: tuple[str, ...]
 
 
 @dataclass(eq=False)
@@ -70,6 +59,7 @@ class Record:
     path: str
     layout: Layout
     is_model: bool
+    nested: Nested | None = None
     fields: dict[str, "Part"] = field(default_factory=dict[str, "Part"])
 
     @cached_property
@@ -88,21 +78,36 @@ class Part:
 
     Attributes:
         call: The name of the command or query that contains it.
-        items: The parts within its containers: "item", "key", "value", or a position in a tuple.
-        default: The value that senders leave out, in hexadecimal, "None" if that is unknown, or "".
-        is_optional: Whether it may be absent from its record, without having a default.
+        deleted: Its description, if it is retired and the code that was recorded last lacks it.
+        labels: Those of its slot, and one for each value of its enums.
+        meanings: What the labels of those values stand for.
+        items: The parts within its containers, by the keys of `Slot.items`.
     """
 
     path: str
     call: str
-    position: int | None
-    since: int
-    default: str
-    is_optional: bool
-    retired: Retirement | None = None
+    slot: Slot
+    deleted: Deleted | None = None
     labels: set[str] = field(default_factory=set[str])
+    meanings: dict[str, Meaning] = field(default_factory=dict[str, Meaning])
     items: dict[str, "Part"] = field(default_factory=dict[str, "Part"])
     records: dict[Layout, Record] = field(default_factory=dict[Layout, Record])
+
+    @property
+    def position(self) -> int | None:
+        return self.slot.position
+
+    @property
+    def default(self) -> str:
+        return self.slot.default
+
+    @property
+    def retired(self) -> Retirement | None:
+        return self.slot.retired
+
+    @property
+    def has_text_form(self) -> bool:
+        return any(label.startswith("text(") for label in self.labels)
 
     @property
     def members(self) -> set[str]:
@@ -115,6 +120,32 @@ class Part:
             return None
         is_plain = self.default in _EMPTY or not _has_tags(self, set())
         return bytes.fromhex(self.default) if is_plain else None
+
+    def lacks(self, other: "Part") -> list[str]:
+        """Return the members of another part that have a value which this one does not allow."""
+        general = [it for it in self.labels if not kind_of_constant(it)]
+        missing = other.members - self.members
+        return sorted(it for it in missing if not any(covers(wide, it) for wide in general))
+
+    def is_encoded_like(self, other: "Part") -> bool:
+        """Return False if shared values differ: a `TextForm` labels texts, and `JsonValue` narrows `Any`."""
+        return not any(it.startswith("text(") or it == "json" for it in self.labels ^ other.labels)
+
+    def is_decided_by_value(self, other: "Part") -> bool:
+        """Return True if an encoded value shows whether both parts take it, and means the same to both."""
+        ours, theirs = other.lacks(self), self.lacks(other)
+        shared = {*map(kind_of, self.labels)} & {*map(kind_of, other.labels)}
+        is_plain = all(
+            kind_of_constant(it)
+            or kind_of(it) in ("null", "int", "float", "class", "flag")
+            or (kind_of(it) in shared and (limits_of(it) or it == kind_of(it) != "datetime"))
+            for it in ours + theirs
+        )
+        return self.is_encoded_like(other) and (is_plain or not ours or not theirs)
+
+    def is_narrowed_by(self, other: "Part") -> bool:
+        """Return True if another part refuses some values of this one, and reads the rest alike."""
+        return bool(other.lacks(self)) and self.is_decided_by_value(other)
 
     def describe(self, machine: str) -> str:
         """Return its name in the application's words, such as "Shop.put(request.note)"."""
@@ -134,114 +165,147 @@ def _has_tags(part: Part, seen: set[Part]) -> bool:
     fields = [it for record in part.records.values() for it in record.fields.values()]
     return (
         any(layout.tag is not None for layout in part.records)
-        or any(label.startswith("text(") for label in part.labels)
+        or part.has_text_form
         or any(_has_tags(it, seen) for it in (*part.items.values(), *fields))
     )
 
 
 class Tree:
-    """The `calls` of a schema by name, its `parts` by path, and all its `records`. Get one from `tree_of`."""
+    """The commands and tasks of a schema, or else its queries. It is shared, so do not change it.
 
-    def __init__(self, schema: Mapping[str, str]) -> None:
+    It has the `calls` by name, the `parts` by path, and all `records`. A schema that names a class which it
+    lacks raises `LookupError`, and one with too many parts `ValueError`.
+    """
+
+    def __init__(
+        self, schema: Schema, deleted: DeletedParts | None = None, *, of_queries: bool = False
+    ) -> None:
         self.calls: Final[dict[str, Record]] = {}
         self.parts: Final[dict[str, Part]] = {}
-        #: The tagged records, which have a path of their own, with the names of their calls.
-        self._tagged: dict[str, tuple[Record, str]] = {}
-        references: list[tuple[Part, str]] = []
-        for path in sorted(schema):  # A path follows all its prefixes.
-            shape = schema[path]
-            described = _record(path, schema.get(shape.removeprefix(_SAME_AS), shape))
-            if described is not None and described.layout.tag is not None:
-                owner = self.parts.get(path.removesuffix(f".{described.layout.tag}"))
-                if owner is not None and shape.startswith(_SAME_AS):
-                    references.append((owner, shape.removeprefix(_SAME_AS)))
-                elif owner is not None:
-                    owner.records[described.layout] = described
-                    self._tagged[path] = described, owner.call
-                else:
-                    self.calls[path] = described
-                    self._tagged[path] = described, path
-            elif (part := self._add_part(path, shape)) is not None:
-                if mark := schema.get(RETIRED_PREFIX + path):
-                    part.retired = msgspec.json.decode(mark, type=Retirement)
-                targets = [it for it in part.labels if it.startswith(_SAME_AS)]
-                part.labels.difference_update(targets)
-                references += [(part, it.removeprefix(_SAME_AS)) for it in targets]
-        for part, target in references:
-            if (record := self._record_at(target, is_array=False)) is not None:
-                part.records[record.layout] = record
-        inner = [record for part in self.parts.values() for record in part.records.values()]
-        self.records: Final = [*self.calls.values(), *dict.fromkeys(inner)]
+        self.records: Final[list[Record]] = []
+        self.forms: Final = schema.forms
+        self.deleted: Final = deleted or {}
+        #: Each record with the name of its call, by its path and whether it is an array.
+        self._places: dict[tuple[str, bool], tuple[Record, str]] = {}
+        for name, call in sorted(schema.calls.items()):
+            if call.is_query == of_queries:
+                record = self.calls[name] = Record(name, Layout(False, NAME_FIELD, name), False)
+                _Builder(self, self.forms, name).fill(record, call.wire)
+        for path, parts in sorted(self.deleted.items()):  # A path follows all its prefixes.
+            for key, each in parts.items():
+                self._add_deleted(path, key, each)
 
-    def _record_at(self, path: str, *, is_array: bool) -> Record | None:
-        if path in self._tagged:
-            return self._tagged[path][0]
-        records = self.parts[path].records if path in self.parts else {}
-        return records.get(Layout(is_array)) or records.get(Layout(not is_array))
+    def add_record(self, record: Record, call: str) -> None:
+        self.records.append(record)
+        self._places[record.path, record.layout.is_array] = record, call
 
-    def _add_part(self, path: str, shape: str) -> Part | None:
-        notes = _NOTES.search(shape)
-        assert notes is not None  # All of them are optional.
-        position, since, default, optional = notes.groups()
-        if (place := self._place_of(path, is_array=position is not None)) is None:
-            return None
-        siblings, name, call = place
-        part = Part(
-            path,
-            call,
-            None if position is None else int(position),
-            int(since or 1),
-            default or "",
-            optional is not None,
-        )
-        for label in _LABELS.findall(shape[: notes.start()]):
-            if (record := _record(path, label)) is not None:
-                part.records[record.layout] = record
-            elif label != "tagged":
-                part.labels.update(_split_text_form(label))
-        siblings[name] = self.parts[path] = part
+    def _add_deleted(self, path: str, key: str, deleted: Deleted) -> None:
+        record, call = self._places.get((path, deleted.slot.position is not None), (None, ""))
+        if record is not None and key not in record.fields:
+            builder = _Builder(self, deleted.forms, call, record)
+            record.fields[key] = builder.part(f"{path}.{key}", deleted.slot)
+            record.fields[key].deleted = deleted
+
+    @cached_property
+    def _encoding(self) -> object:
+        records = {(each.path, each.layout, each.is_model) for each in self.records}
+        parts = {
+            path: (
+                it.members,
+                (it.position, it.slot.since, it.default, it.slot.is_optional),
+                (it.retired, it.deleted is None),
+            )
+            for path, it in self.parts.items()
+        }
+        return records, parts
+
+    def __eq__(self, other: object) -> bool:
+        """Return True if both accept the same bytes, whatever their classes are called."""
+        return self is other or (isinstance(other, Tree) and self._encoding == other._encoding)
+
+    def __hash__(self) -> int:
+        return len(self.parts)
+
+
+class Trees:
+    """A `schema`, with the trees of its calls. Its commands and tasks have the `deleted` parts too."""
+
+    def __init__(self, schema: Schema, deleted: DeletedParts | None = None) -> None:
+        self.schema: Final = schema
+        self._deleted = deleted
+
+    @cached_property
+    def commands(self) -> Tree:
+        return Tree(self.schema, self._deleted)
+
+    @cached_property
+    def queries(self) -> Tree:
+        return Tree(self.schema, of_queries=True)
+
+
+class _Builder:
+    """Adds the nodes of one call to a tree. They are within the `enclosing` record, if there is one."""
+
+    def __init__(
+        self,
+        tree: Tree,
+        forms: Mapping[str, tuple[Form, ...]],
+        call: str,
+        enclosing: Record | None = None,
+    ) -> None:
+        self._tree = tree
+        self._forms = forms
+        self._call = call
+        #: The records that enclose the current part, and those that contain themselves.
+        self._shared = {enclosing.nested: enclosing} if enclosing else {}
+        self._recursive: set[Nested] = set()
+
+    def fill(self, record: Record, slots: Mapping[str, ShortSlot]) -> None:
+        self._tree.add_record(record, self._call)
+        for key in sorted(slots):
+            record.fields[key] = self.part(f"{record.path}.{key}", full_slot(slots[key]))
+
+    def part(self, path: str, slot: Slot) -> Part:
+        if len(self._tree.parts) >= MAX_PARTS:
+            raise ValueError(f"the calls have more than {MAX_PARTS} arguments, fields and items")
+        part = self._tree.parts[path] = Part(path, self._call, slot, labels={*slot.labels})
+        for tag, prefix in slot.enums.items():
+            self._add_enum(part, tag, prefix)
+        # The order decides the path of a recursive class: tagged records, then the map, then the array.
+        untagged = [each for each in slot.records if each.tag is None]
+        for nested in (each for each in slot.records if each.tag is not None):
+            self._add_record(part, nested)
+        for is_array in False, True:
+            for nested in untagged:
+                if self._forms[nested.name][nested.form].is_array == is_array:
+                    self._add_record(part, nested)
+            for step in sorted(slot.items, key=lambda it: (len(it), it)):
+                if (step not in ("key", "value")) == is_array:
+                    part.items[step] = self.part(f"{path}[{step}]", full_slot(slot.items[step]))
         return part
 
-    def _place_of(self, path: str, *, is_array: bool) -> tuple[dict[str, Part], str, str] | None:
-        """Return the fields or items that a path belongs to, its name there, and its call."""
-        for end in reversed(range(len(path))):  # A name may contain dots.
-            prefix, rest = path[:end], path[end + 1 :]
-            if path[end] == "[" and prefix in self.parts:
-                return self.parts[prefix].items, rest.removesuffix("]"), self.parts[prefix].call
-            if path[end] == "." and (record := self._record_at(prefix, is_array=is_array)):
-                call = (
-                    self._tagged[prefix][1] if prefix in self._tagged else self.parts[prefix].call
-                )
-                return record.fields, rest, call
-        return None
+    def _add_enum(self, part: Part, tag: str, prefix: str) -> None:
+        (form,) = self._forms[tag]
+        for name, value in sorted(form.values.items()):
+            label = "flag " * form.is_flag + value
+            if prefix:
+                label = json.dumps(f"{prefix}{json.loads(value)}")
+            part.labels.add(label)
+            part.meanings[label] = Meaning(tag, (*part.meanings.get(label, ("", ()))[1], name))
 
-
-def tree_of(schema: Mapping[str, str]) -> Tree:
-    """Return the tree of a schema. It is shared, so do not change it."""
-    return _cached_tree(tuple(schema.items()))
-
-
-@lru_cache(maxsize=16)
-def _cached_tree(schema: tuple[tuple[str, str], ...]) -> Tree:
-    return Tree(dict(schema))
-
-
-def _record(path: str, label: str) -> Record | None:
-    if (found := _RECORD.fullmatch(label)) is None:
-        return None
-    kind, tag_field, tag = found.groups()
-    layout = Layout(kind == "tuple", tag_field or "", tag and ast.literal_eval(tag))
-    return Record(path, layout, kind == "model")
-
-
-def _split_text_form(label: str) -> Iterator[str]:
-    """Make a constant of each text that an enum or a Literal has in a `TextForm`."""
-    if not label.startswith("text("):
-        yield label
-        return
-    yield _TEXT_MEMBER.sub(r"\1", label)
-    for name, values in _TEXT_MEMBER.findall(label):
-        yield from (json.dumps(f"{name}{json.loads(it)}") for it in _TEXT_VALUE.findall(values))
+    def _add_record(self, part: Part, nested: Nested) -> None:
+        if (record := self._shared.get(nested)) is not None:
+            self._recursive.add(nested)
+        else:
+            form = self._forms[nested.name][nested.form]
+            path = part.path if nested.tag is None else f"{part.path}.{nested.tag}"
+            layout = Layout(form.is_array, nested.tag_field, nested.tag)
+            record = self._shared[nested] = Record(path, layout, form.is_model, nested)
+            self.fill(record, form.fields)
+            # Repeating records that contain each other would take exponential time.
+            if nested not in self._recursive:
+                del self._shared[nested]
+        part.records[record.layout] = record
 
 
 class Pairs:
@@ -264,6 +328,10 @@ class Pairs:
                 self.parts.append((part, theirs[name]))
                 self._add_parts(part.items, theirs[name].items)
                 self._add_records(part.records, theirs[name].records)
+
+    def narrowed_parts(self) -> dict[Part, Part]:
+        """Return the parts of the first tree that have a value which their part of the second refuses."""
+        return {old: new for old, new in self.parts if old.is_narrowed_by(new)}
 
     def new_fields(self) -> Iterator[Part]:
         """Yield the fields that only the second tree has, in records that both have."""

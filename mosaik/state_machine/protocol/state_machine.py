@@ -116,7 +116,8 @@ class Internals(NamedTuple):
         required_version: Returns the oldest version that understands a command or query. A request
             is refused while an older version is in force.
         schema: Describes the commands of one version, as the shape of each part by its path. Members
-            compare it with each other and with the log. An empty mapping is not compared.
+            compare it with each other and with the log. An empty mapping is not compared. That of a
+            `Machine` is empty, because it has a `mosaik.schema.model.Schema`.
         result_type: Returns the declared type of the result of a command or query.
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.

@@ -226,7 +226,7 @@ def test_client_and_member_with_incompatible_commands_refuse_each_other(
 ) -> None:
     required = ("size: int = 1", "size: int = 1\n    who: str")
     for members, client in ((OLD, release(SOURCE, edit)), (release(SOURCE, required), OLD)):
-        with rollout(members) as group, pytest.raises(GroupMismatch, match=r"put\.request\."):
+        with rollout(members) as group, pytest.raises(GroupMismatch, match=r"put\(request\."):
             group.client(client).run(lambda client: client.connect())
 
 

@@ -6,7 +6,8 @@ import pytest
 
 from mosaik import IdempotencyConflict, Unknown
 from mosaik.errors import ConfigError
-from mosaik.state_machine.protocol.state_machine import internals_of, result_codec_of
+from mosaik.schema.calls.retired import recorded_calls
+from mosaik.state_machine.protocol.state_machine import result_codec_of
 from mosaik.state_machine.values.result_codec import UnavailableResult
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
@@ -118,9 +119,8 @@ def test_argument_that_is_added_with_a_tag_keeps_the_earlier_keys() -> None:
 def test_group_that_starts_with_a_tag_records_it() -> None:
     harness: Any = MachineHarness(NEW.Shop)
     harness.restart(NEW.Shop)
-    schema = dict(harness.machine._mosaik_runner.record.schema)
-    assert schema == internals_of(NEW.Shop()).schema(1)
-    assert schema["add.who.User"] == "model with _type='User'"
+    calls = recorded_calls(harness.machine._mosaik_runner.record)
+    assert calls.parts["add.who"].members == {"class User"}
 
 
 def test_result_does_not_become_another_class_with_its_fields() -> None:

@@ -364,7 +364,7 @@ def test_field_of_a_row_and_an_argument_changes_in_two_releases(change: str) -> 
 
 def test_union_of_str_and_an_enum_is_refused_with_the_way_around_it() -> None:
     harness: Any = MachineHarness(release(STORED).Shop)
-    with pytest.raises(ConfigError, match="take a copy of that class"):
+    with pytest.raises(ConfigError, match="from str straight to a StrEnum"):
         harness.restart(release(STORED, ("str = 'red'", "str | Color = 'red'")).Shop)
 
 
@@ -433,7 +433,7 @@ BUGS: dict[str, tuple[Change, Callable[[], None]]] = {
         partial(test_wide_call_is_refused_and_never_converted, "member", True),
     ),
     "rounds an integer": (
-        edits(CommandsInForce._prepare_removals, "narrowed_parts(pairs)", "{}"),
+        edits(CommandsInForce._prepare_removals, "pairs.narrowed_parts()", "{}"),
         test_timer_keeps_an_integer_that_a_float_would_round,
     ),
     "hashes a call without its deleted part": (

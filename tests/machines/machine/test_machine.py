@@ -135,12 +135,11 @@ def test_renaming_and_reordering_keep_signature_and_schema() -> None:
         def book(self, seat: str, who: str = "anonymous") -> None: ...
 
     assert Renamed().signature() == Seats().signature() == SeatsV2().signature()
-    assert (
-        internals_of(Renamed()).schema(1)
-        == internals_of(Seats()).schema(1)
-        == internals_of(SeatsV2()).schema(1)
-        != internals_of(SeatsV2()).schema(2)
-    )
+    renamed, first, second = (internals_of(each()).commands for each in (Renamed, Seats, SeatsV2))
+    assert renamed is not None
+    assert first is not None
+    assert second is not None
+    assert renamed.tree(1) == first.tree(1) == second.tree(1) != second.tree(2)
 
 
 def test_results_and_rejections_do_not_alias_the_state() -> None:

@@ -7,10 +7,13 @@ import pytest
 from mosaik.errors import CodecError
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.schema.calls.adapter import Adapter, Calls
-from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults, omissible_defaults
 from mosaik.schema.calls.editor import Lacking
+from mosaik.schema.calls.tree import Trees
 from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.schema.compare import compare
+from mosaik.schema.history import History
+from mosaik.schema.verdicts import judge
 from mosaik.state_machine.protocol.state_machine import internals_of
 from tests.schema.calls.support import release
 
@@ -106,14 +109,17 @@ def commands_of(module: Any) -> Calls:
     return commands
 
 
+def trees_of(module: Any) -> Trees:
+    return commands_of(module).describe(2, frozenset())
+
+
 def changes(old: Any, new: Any) -> list[SchemaChange]:
-    code = commands_of(new)
-    defaults = call_defaults(code.union, 2)
-    return compare_calls("Shop", commands_of(old).schema(2), code.schema(2), defaults, 2)
+    found = compare("Shop", trees_of(old).schema, trees_of(new).schema, History(), 2)
+    return [judge(it, 2, lambda _, path: commands_of(new).default_flaw(2, path)) for it in found]
 
 
 def adapter(sender: Any, receiver: Any) -> Adapter:
-    return Adapter(commands_of(sender), 2, commands_of(receiver).schema(2))
+    return Adapter(commands_of(sender), 2, trees_of(receiver))
 
 
 def encoded(module: Any, arguments: str = "") -> tuple[bytes, bytes]:
@@ -159,7 +165,6 @@ def test_addition_is_left_out_while_unused_and_named_otherwise(edit: Addition) -
         ('["slow"]', '["fast"]', "Accept both the old and the new in one release"),
         ("Cash | Card", "Cash", '`__tag__ = "Cash"`'),
         ("count: int", "count: str", "was changed from int to str"),
-        ("count: int", "count: Annotated[int, msgspec.Meta(ge=0)]", "was changed from int to"),
         ("Kind | uuid.UUID", "Kind | uuid.UUID | str", "was changed from"),
         ("Cash | Card", "Cash", "was changed from class Card | class Cash to record"),
         ("    x: int", "    w: int = 0\n    x: int = 0", "(point.x) was moved"),
@@ -175,6 +180,58 @@ def test_incompatible_edit_needs_a_mark(before: str, after: str, text: str) -> N
     found = changes(OLD, release(SOURCE, (before, after)))
     (refused,) = [each for each in found if each.verdict is Verdict.NEEDS_MARK]
     assert text in str(refused)
+
+
+def limited(of: str, limits: str) -> Any:
+    return release(SOURCE, ("count: int", f"count: Annotated[{of}, msgspec.Meta({limits})]"))
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("of", "tight", "loose", "inside", "outside"),
+    [
+        ("int", "ge=0", "", "0", "-1"),
+        ("int", "gt=0", "ge=0", "1", "0"),
+        ("float", "le=1, ge=0", "lt=2", "1", "1.5"),
+        ("int", "multiple_of=10", "multiple_of=5", "20", "25"),
+        ("str", "max_length=2", "max_length=3", "'ab'", "'abc'"),
+        ("str", "pattern='^a'", "", "'ab'", "'ba'"),
+        ("list[int]", "min_length=2", "min_length=1", "[1, 2]", "[1]"),
+        ("dict[int, int]", "max_length=1", "", "{1: 2}", "{1: 2, 3: 4}"),
+    ],
+)
+def test_tighter_constraint_is_a_narrowing_and_a_looser_one_an_addition(
+    of: str, tight: str, loose: str, inside: str, outside: str
+) -> None:
+    narrow, wide = limited(of, tight), limited(of, loose)
+    assert [each.verdict for each in changes(wide, narrow)] == [Verdict.NARROWING]
+    assert [each.verdict for each in changes(narrow, wide)] == [Verdict.ADDITION]
+    call = encoded(wide, f"count={inside}")[0]
+    assert adapter(wide, narrow).adapt(call) == call
+    with pytest.raises(Lacking, match="a value outside"):
+        adapter(wide, narrow).adapt(encoded(wide, f"count={outside}")[0])
+
+
+def test_constraint_that_moves_needs_a_release_that_accepts_both() -> None:
+    (refused,) = changes(limited("str", "max_length=5"), limited("str", "min_length=1"))
+    assert refused.verdict is Verdict.NEEDS_MARK
+    assert refused.advice.startswith("Accept both")
+
+
+@pytest.mark.parametrize(
+    ("members", "verdicts"),
+    [("HIGH LOW", [Verdict.NEEDS_MARK]), ("FAST SLOW", [Verdict.NEEDS_MARK]), ("SLOW FAST", [])],
+)
+def test_argument_gets_another_enum_only_if_each_value_keeps_its_member(
+    members: str, verdicts: list[Verdict]
+) -> None:
+    def with_enum(name: str, names: str) -> Any:
+        source = f"{name} = enum.Enum({name!r}, {names!r})" + SOURCE
+        return release(source, ("count: int", f"count: list[{name}]"))
+
+    found = changes(with_enum("Speed", "SLOW FAST"), with_enum("Priority", members))
+    assert [each.verdict for each in found] == verdicts
+    assert all("a call that holds Speed.SLOW would run with Priority." in it.text for it in found)
 
 
 def test_position_and_default_of_a_retired_field_are_fixed() -> None:
@@ -194,10 +251,10 @@ def test_position_and_default_of_a_retired_field_are_fixed() -> None:
 
 def test_renamed_command_is_an_addition_and_a_warning() -> None:
     new = release(SOURCE, ("def clear", "def empty"))
-    added, removed = changes(OLD, new)
+    removed, added = changes(OLD, new)
     assert added[:4] == (Verdict.ADDITION, "command Shop.empty", "", False)
     assert removed[:2] == (Verdict.FREE, "command Shop.clear was removed or renamed")
-    assert command_names(commands_of(new).schema(2)) == {"shop.put", "empty"}
+    assert trees_of(new).commands.calls.keys() == {"shop.put", "empty"}
 
 
 def test_model_loses_its_unset_fields_for_another_kind_of_class() -> None:
@@ -209,8 +266,8 @@ def test_model_loses_its_unset_fields_for_another_kind_of_class() -> None:
 def test_argument_without_its_since_keeps_the_meaning_and_the_key_of_earlier_calls() -> None:
     new = release(SOURCE, ("Annotated[int, Since(2)] = 3", "int = 4"))
     assert [each.verdict for each in changes(OLD, new)] == [Verdict.FREE]
-    old, code = commands_of(OLD).schema(2), commands_of(new)
-    recorded = omissible_defaults(code.union, 2, old, code.schema(2), {})
+    old, code = trees_of(OLD).commands, commands_of(new)
+    recorded = omissible_defaults(code.union, 2, old, trees_of(new), {})
     assert recorded == {"shop.put.marked": b"\x03"}
     call, key = encoded(new, "marked=3")
     assert adapter(new, OLD).adapt_key(key, call) == encoded(OLD)[1]
@@ -218,9 +275,11 @@ def test_argument_without_its_since_keeps_the_meaning_and_the_key_of_earlier_cal
 
 
 def test_recorded_default_follows_a_recursive_class_to_its_new_path() -> None:
-    new = commands_of(release(SOURCE, (ARGUMENT, ARGUMENT + " first: Node | None = None")))
+    new = release(SOURCE, (ARGUMENT, ARGUMENT + " first: Node | None = None"))
     earlier = {"shop.put.nodes[value].size": b"\x07"}
-    recorded = omissible_defaults(new.union, 2, commands_of(OLD).schema(2), new.schema(2), earlier)
+    recorded = omissible_defaults(
+        commands_of(new).union, 2, trees_of(OLD).commands, trees_of(new), earlier
+    )
     assert recorded == {"shop.put.first": b"\xc0", "shop.put.first.size": b"\x07"}
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.model import Schema
 from mosaik.schema.recorded import read_record
 
@@ -83,8 +84,9 @@ class Release(NamedTuple):
 @lru_cache(maxsize=64)
 def release_of(record: MachineRecord) -> Release:
     """Return the version and the additions that a record puts in force."""
-    paths = [path for path, _ in record.schema]
-    schema = read_record(record).schema or Schema()
+    calls = recorded_calls(record)
+    paths = [*calls.calls, *(path for path, part in calls.parts.items() if part.deleted is None)]
+    schema = (read_record(record).schema or Schema()).state
     parts = (name for cls in schema.classes.values() for name in (*cls.fields, *cls.members))
     stored = {*schema.attributes, *parts}
     found = {

@@ -11,7 +11,7 @@ import pytest
 from mosaik import Machine, Retired, command
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.schema.calls.tree import Trees
 from tests.state_machine.values.bookings import BERLIN, COMMANDS, OFFSET, REPEATED, Calendar, Slot
 
 KEY_HASH: Final = "5cbcb0cee824b91866cd67f57a6643dd"
@@ -24,18 +24,15 @@ FINGERPRINTS: Final = {
 }
 UTC_COMMAND: Final = "83a140a4626f6f6ba46e616d65a161a26174d6ff69a36c68"
 SCHEMA: Final = {
-    "book": "record with @='book'",
     "book.at": "datetime",
     "book.name": "str",
-    "book_later": "record with @='book_later'",
     "book_later.after": "float",
     "book_later.at": "datetime",
     "book_later.name": "str",
-    "plan": "record with @='plan'",
     "plan.daily": "time",
     "plan.days": "set",
     "plan.days[item]": "datetime",
-    "plan.meeting": "model",
+    "plan.meeting": "record",
     "plan.meeting.at": "datetime",
     "plan.meeting.title": "str",
     "plan.notes": "map",
@@ -47,6 +44,12 @@ SCHEMA: Final = {
 }
 
 
+def trees_of(machine: Any) -> Trees:
+    runner = runner_of(machine())
+    assert runner is not None
+    return runner.definition.trees(1)
+
+
 @pytest.mark.parametrize("name", COMMANDS)
 def test_fingerprint_matches_the_stored_key(name: str) -> None:
     codec = CommandCodec(Calendar())
@@ -55,7 +58,8 @@ def test_fingerprint_matches_the_stored_key(name: str) -> None:
 
 
 def test_schema_and_a_command_in_utc_are_as_recorded() -> None:
-    assert internals_of(Calendar()).schema(1) == SCHEMA
+    parts = trees_of(Calendar).commands.parts
+    assert {path: " | ".join(sorted(it.members)) for path, it in parts.items()} == SCHEMA
     assert CommandCodec(Calendar()).encode_checked(COMMANDS["utc"]).hex() == UTC_COMMAND
 
 
@@ -136,7 +140,7 @@ def fingerprint(sender: Any, receiver: Any) -> str:
     assert runner is not None
     call = codec.encode_checked(sender.put("a"))
     key = codec.encode_key("k", call)
-    adapter = runner.definition.command_calls.adapter(1, internals_of(receiver()).schema(1))
+    adapter = runner.definition.command_calls.adapter(1, trees_of(receiver))
     return (adapter.adapt_key(key, call) if adapter else key).hex().removeprefix(KEY_HASH)
 
 
@@ -147,7 +151,19 @@ def test_fingerprint_of_an_argument_and_of_a_deleted_one_is_as_stored(name: str)
     assert (fingerprint(machine, machine), fingerprint(Without, retired)) == (given, deleted)
 
 
-@pytest.mark.parametrize("name", [it for it in ARGUMENTS if "union" in it])
+@pytest.mark.parametrize("name", ARGUMENTS)
 def test_added_argument_with_its_default_leaves_the_fingerprint_unchanged(name: str) -> None:
     of, value, *_ = ARGUMENTS[name]
     assert fingerprint(machine_with(of, value), Without) == fingerprint(Without, Without)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [OFFSET, NAMED, ODD, REPEATED.replace(tzinfo=None), time(9, tzinfo=BERLIN), time(9, fold=1)],
+)
+@pytest.mark.parametrize("is_optional", [False, True])
+def test_added_time_with_its_default_leaves_the_fingerprint_unchanged(
+    value: Any, is_optional: bool
+) -> None:
+    machine = machine_with(type(value) | None if is_optional else type(value), value)
+    assert fingerprint(machine, Without) == fingerprint(Without, Without)

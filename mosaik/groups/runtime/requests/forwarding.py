@@ -11,6 +11,7 @@ from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Adapter
+from mosaik.schema.calls.retired import recorded_trees
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
@@ -56,7 +57,7 @@ class LeaderAdapter:
             return tuple(payloads)
         if declaration is not self._declaration:
             self._declaration = declaration
-            self._adapter = self._commands.adapter(self._version, dict(declaration.schema))
+            self._adapter = self._commands.adapter(self._version, recorded_trees(declaration))
         if self._adapter is None:
             return tuple(payloads)
         # A leader that lacks a command cannot compute the fingerprint with which its key was used.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from enum import CONFORM, EJECT, Enum, Flag
 from functools import cached_property, reduce
@@ -25,7 +25,6 @@ from mosaik.encoding.depth import is_too_deep
 from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of, stored_name_of
 from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.encoding.stored_names import require_distinct
-from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.machines.machine.declarations.annotations import (
     bind_variables,
@@ -34,6 +33,7 @@ from mosaik.machines.machine.declarations.annotations import (
 )
 from mosaik.machines.machine.declarations.backfills import Backfill, BackfillMethod
 from mosaik.machines.machine.declarations.describe import Described, Signature, describe
+from mosaik.machines.machine.declarations.describe_wire import WireDescriber
 from mosaik.machines.machine.declarations.listed import Listed, require_describable
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
@@ -45,12 +45,15 @@ from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
 from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
-from mosaik.schema.calls.compare import command_names, compare_calls
-from mosaik.schema.calls.defaults import call_defaults, describe_retirements
 from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
+from mosaik.schema.calls.retired import recorded_trees
+from mosaik.schema.calls.tree import Trees
 from mosaik.schema.change import describe_refusals
-from mosaik.schema.model import CallKind, Schema
+from mosaik.schema.compare import compare
+from mosaik.schema.history import History
+from mosaik.schema.model import CallKind, Role, Schema
 from mosaik.schema.recorded import read_record
+from mosaik.schema.verdicts import judge
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.state_machine.values.classes import (
     remember,
@@ -189,8 +192,8 @@ class Definition:
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
-        self.command_calls: Final = Calls(self._name, "command", self.command_type, self.schema)
-        self.query_calls: Final = Calls(self._name, "query", self.query_type, self.query_schema)
+        self.command_calls: Final = Calls(self._name, "command", self.command_type, self.trees)
+        self.query_calls: Final = Calls(self._name, "query", self.query_type, self.trees)
         self.local: Final = frozenset(
             name
             for base in bases
@@ -335,25 +338,20 @@ class Definition:
             )
         return encoded
 
-    def schema(self, version: int, untagged: frozenset[str | int] = frozenset()) -> dict[str, str]:
-        """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
-        return _schema(self._recorded.values(), version, untagged)
+    def trees(self, version: int, untagged: frozenset[str | int] = frozenset()) -> Trees:
+        """Return the calls of a version, without some tags."""
+        return self.described(NEVER if version >= self._version else version, untagged).trees
 
     def commands_under(self, record: MachineRecord) -> Calls:
         """Return the commands with the tags that they have while a record is in force."""
-        return self.command_calls.tagged_like(record.version, dict(record.schema))
+        return self.command_calls.tagged_like(record.version, recorded_trees(record))
 
     def periods(self, record: MachineRecord) -> dict[str, int | Cron | None]:
         """Return the `TaskOptions.period` of each task in a record, or None if this code lacks it."""
-        calls = sorted(command_names(dict(record.schema)))
+        calls = sorted(read_record(record).calls.calls)
         names = [each.removeprefix(TASK_PREFIX) for each in calls if each.startswith(TASK_PREFIX)]
         own = {name: task.options.period for name, task in self.tasks.items()}
         return {name: own.get(name) for name in names}
-
-    def query_schema(
-        self, version: int, untagged: frozenset[str | int] = frozenset()
-    ) -> dict[str, str]:
-        return _schema(self.queries.values(), version, untagged)
 
     def described(self, version: int, untagged: frozenset[str | int] = frozenset()) -> Described:
         """Describe this code without what is marked as added after a version, and without some tags."""
@@ -377,6 +375,11 @@ class Definition:
     def description(self) -> Schema:
         """All that this code stores or passes. The members agree on it."""
         return self.described(NEVER).schema
+
+    def has_state_of(self, record: MachineRecord) -> bool:
+        """Return True if a record describes the attributes exactly as this code does."""
+        schema = read_record(record).schema
+        return schema is not None and schema.state == self.description.state
 
     @property
     def tags(self) -> Mapping[Any, str]:
@@ -431,11 +434,16 @@ class Definition:
         if earlier._version >= self._version:
             return
         version = earlier._version
-        old = earlier.schema(version)
+        old = earlier.trees(version)
         calls = self.command_calls.tagged_like(version, old)
-        new = calls.schema(version)
-        defaults = call_defaults(calls.union, version, new.keys() - old.keys())
-        if refusals := describe_refusals(compare_calls(self._name, old, new, defaults, version)):
+        new = self.trees(version, calls.untagged)
+        before, after = old.schema.only_arguments(), new.schema.only_arguments()
+        changes = (
+            judge(each, version, lambda _, path: calls.default_flaw(version, path))
+            for each in compare(self._name, before, after, History(), version)
+            if Role.SENT in each.roles
+        )
+        if refusals := describe_refusals(changes):
             raise ConfigError(
                 f"{self._name} does not fit the commands of version {version}: {refusals}"
             )
@@ -476,22 +484,9 @@ class Definition:
         return {stored[name]: each for name, each in attributes.items()}
 
 
-def _schema(
-    handlers: Iterable[Handler], version: int, untagged: frozenset[str | int]
-) -> dict[str, str]:
-    schema: dict[str, str] = {}
-    for each in handlers:
-        if each.method.since <= version < each.method.retired:
-            call_type = without_tags(each.call_type, untagged)
-            schema |= describe_schema(call_type, version)
-            if each.has_retired:
-                schema |= describe_retirements(call_type, version)
-    return schema
-
-
 def _require_retirable(call_type: Any) -> None:
     """Raise `ConfigError` unless each `Retired()` marks a whole argument or field that has a default."""
-    describe_retirements(call_type, sys.maxsize)
+    WireDescriber(sys.maxsize, repr).arguments(call_type)
     for path, part in annotations_within(call_type):
         is_marked = any(retired_of(inner) == UNVERSIONED for _, inner in parts_of(part, path))
         if is_marked and not is_record(class_in(part)):

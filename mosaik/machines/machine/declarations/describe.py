@@ -52,6 +52,7 @@ from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.describe_wire import WireDescriber
 from mosaik.machines.machine.declarations.equality import compares_as, equality_of, ignored_fields
 from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.schema.calls.tree import Trees
 from mosaik.schema.model import (
     ANY,
     DICT_KINDS,
@@ -104,6 +105,7 @@ class Described(NamedTuple):
 
     schema: Schema
     tags: dict[Any, str]
+    trees: Trees
 
 
 def describe(
@@ -130,7 +132,7 @@ def describe(
     listed = describer.union(events), describer.union(rejections)
     described |= describer.calls([each for each in calls if each.kind is CallKind.QUERY])
     schema = Schema(attributes, describer.classes(), dict(sorted(described.items())), *listed)
-    return Described(schema, describer.declared)
+    return Described(schema, describer.declared, Trees(schema))
 
 
 def options_of(state: DeclaredState, container: Any) -> Options | None:

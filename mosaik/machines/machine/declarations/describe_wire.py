@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
+from enum import Flag
 from typing import Any, Final, get_args
 
 from msgspec import inspect
@@ -79,7 +80,7 @@ class WireDescriber:
                 for name, member in cls.__members__.items()
                 if since.get(name, 1) <= self._version
             }
-            self.forms[tag] = [Form(values=values)]
+            self.forms[tag] = [Form(values=values, is_flag=issubclass(cls, Flag))]
         return tag
 
     def _nested(self, part: Record) -> Nested:

@@ -24,9 +24,8 @@ from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
-from mosaik.schema.calls.members import narrowed_parts
-from mosaik.schema.calls.retired import recorded_calls, retired_defaults
-from mosaik.schema.calls.tree import Pairs, Part, tree_of
+from mosaik.schema.calls.retired import recorded_trees, retired_defaults
+from mosaik.schema.calls.tree import Pairs, Part, Tree
 from mosaik.schema.change import describe_refusals
 from mosaik.schema.recorded import call_defaults_of, revision_of
 from mosaik.state_machine.protocol.calls import text_of
@@ -48,27 +47,27 @@ class CommandsInForce:
         self._exact_reducer: Editor | None = None
         self._awaits_retirement = False
         self._contradicted = contradicted_arguments(definition, record)
-        schema, added = recorded_calls(record), call_defaults_of(record)
-        is_other = bool(schema) and schema != definition.schema(version)
+        recorded, added = recorded_trees(record), call_defaults_of(record)
+        is_other = record.is_of_machine and recorded.commands != definition.trees(version).commands
         self._has_older_callers = is_other or bool(revision_of(record))
-        if is_other or (schema and added) or retired_defaults(tree_of(schema)):
-            self._adapter = Adapter(calls, version, schema, added)
+        if is_other or added or retired_defaults(recorded.commands):
+            self._adapter = Adapter(calls, version, recorded, added)
             self._filler = self._editor(Edits(fill=self._other_defaults(self._adapter.implied)))
             self._from_extra = self._editor(Edits(declared=self._added_beside_extra(self._adapter)))
-            self._prepare_removals(schema)
+            self._prepare_removals(recorded.commands)
 
     def _added_beside_extra(self, adapter: Adapter) -> set[Part]:
         """Return the fields that older callers and timers may pass as extra fields."""
-        records = tree_of(self._calls.schema(self._version)).records
+        records = self._calls.tree(self._version).records
         models = (each for each in records if each.is_model and EXTRA_KEY in each.fields)
         return {part for each in models for part in each.fields.values() if part in adapter.implied}
 
-    def _prepare_removals(self, schema: dict[str, str]) -> None:
-        calls, recorded = self._calls, tree_of(schema)
-        pairs = Pairs(recorded, tree_of(calls.schema(self._version)))
+    def _prepare_removals(self, recorded: Tree) -> None:
+        calls = self._calls
+        pairs = Pairs(recorded, calls.tree(self._version))
         retired, declared = retired_defaults(recorded), dict(pairs.parts)
         deleted = {part: default for part, default in retired.items() if part not in declared}
-        edits = Edits(drop=deleted, narrower=narrowed_parts(pairs))
+        edits = Edits(drop=deleted, narrower=pairs.narrowed_parts())
         editor = partial(Editor, calls.machine, calls.kind, recorded)
         self._retired = editor(Edits(pinned=retired))
         self._reducer = editor(edits)
@@ -77,7 +76,7 @@ class CommandsInForce:
 
     def _editor(self, edits: Edits) -> Editor:
         calls = self._calls
-        return Editor(calls.machine, calls.kind, tree_of(calls.schema(self._version)), edits)
+        return Editor(calls.machine, calls.kind, calls.tree(self._version), edits)
 
     def _other_defaults(self, implied: dict[Part, bytes]) -> dict[Part, bytes]:
         """Leave out the defaults that decoding supplies, so that they cost nothing. Arrays have no gaps."""
@@ -91,12 +90,12 @@ class CommandsInForce:
     @cached_property
     def _from_models(self) -> Editor:
         """For a sender that has a Pydantic model where this code has another class."""
-        records = tree_of(self._calls.schema(self._version)).records
+        records = self._calls.tree(self._version).records
         return self._editor(Edits(plain={each for each in records if not each.is_model}))
 
     @cached_property
     def _only_listed(self) -> Editor:
-        parts = tree_of(self._calls.schema(self._version)).parts
+        parts = self._calls.tree(self._version).parts
         return self._editor(Edits(closed={*parts.values()}))
 
     @cached_property
@@ -104,7 +103,7 @@ class CommandsInForce:
         handlers, calls = self._definition.queries.values(), self._definition.query_calls
         if self._awaits_retirement or not any(each.has_retired for each in handlers):
             return None
-        tree = tree_of(calls.schema(self._version))
+        tree = calls.tree(self._version)
         return Editor(calls.machine, calls.kind, tree, Edits(pinned=retired_defaults(tree)))
 
     def _complete(self, call: bytes) -> bytes:
@@ -160,7 +159,7 @@ class CommandsInForce:
     def admit_query(self, call: bytes) -> None:
         """Raise `VersionNotInForce` if a query passes a value for a retired part.
 
-        No record has the queries. They may share a class with a command, so they wait for its retirements.
+        Queries wait for no record. But they may share a class with a command, whose retirement does.
         """
         if self._retired_in_queries is None:
             return

@@ -18,7 +18,7 @@ def contradicted_arguments(
     definition: Definition, record: MachineRecord
 ) -> dict[Any, SchemaChange]:
     """Return a refusal for each class of calls that does not allow a pending default of its arguments."""
-    in_force = recorded_calls(record)
+    in_force = recorded_calls(record).parts
     pending = {path: it for path, it in call_defaults_of(record).items() if path not in in_force}
     calls = union_members(definition.commands_under(record).union) if pending else ()
     return {

@@ -9,12 +9,10 @@ from mosaik.machines.machine.declarations.schedule import Timer, timers_and_sequ
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.compare import command_names
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
-from mosaik.schema.calls.members import narrowed_parts
 from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.retired import recorded_calls, retired_defaults
-from mosaik.schema.calls.tree import Pairs, tree_of
+from mosaik.schema.calls.tree import Pairs
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.schema.recorded import call_defaults_of
 
@@ -72,7 +70,7 @@ def _require_kept_commands(
     """Refuse the end of a command that a task has returned. One that ``old`` lacks awaits a rollout."""
     methods = (each.method for each in definition.commands.values())
     unaffected = {each.name for each in methods if not old.version < each.retired <= version}
-    ending = command_names(dict(old.schema)) - unaffected
+    ending = recorded_calls(old).calls.keys() - unaffected
     for task, command in TaskStore(rows).kept_commands():
         check()
         if (name := name_in(command)) in ending:
@@ -98,14 +96,14 @@ class _Removals:
     """What one record refuses of the calls that the record before it allows."""
 
     def __init__(self, machine: str, old: MachineRecord, new: MachineRecord) -> None:
-        before, after = tree_of(recorded_calls(old)), tree_of(recorded_calls(new))
+        before, after = recorded_calls(old), recorded_calls(new)
         added = call_defaults_of(old)
         implied = {
             part: value
             for part in before.parts.values()
             if (value := part.omitted or added.get(part.path))
         }
-        narrower, pinned = narrowed_parts(Pairs(before, after)), retired_defaults(after)
+        narrower, pinned = Pairs(before, after).narrowed_parts(), retired_defaults(after)
         editor = partial(Editor, machine, "command")
         self._narrowing = editor(before, Edits(fill=implied, narrower=narrower))
         self._retirement = editor(after, Edits(pinned=pinned))

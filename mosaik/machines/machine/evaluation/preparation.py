@@ -128,7 +128,7 @@ class Preparation:
         self._keep_only(self._indexes)
         planning.require_no_backfill_of_retired(self._definition, rows, old, record)
         deletions = self._fit_rows(transition) if migrates or is_other else []
-        if migrates or record.schema != old.schema:
+        if migrates or recorded_calls(record) != recorded_calls(old):
             require_held_calls_fit(self._definition, rows, old, record, check)
         if record.version == self._hooks.machine.version:  # An earlier one may lack the attribute.
             self._add(self._final_transaction().kept_defaults())
@@ -181,7 +181,7 @@ class Preparation:
     def _migrating(self, retired_by: int, drops: int) -> Workspace:
         definition, record, schema = self._definition, self._record, self._old.schema
         # A group's first migration may run under the record of another member's code.
-        is_own = read_record(record).schema in (None, definition.description)
+        is_own = read_record(record).schema is None or definition.has_state_of(record)
         is_foreign = record.version == self._old.record.version and not is_own
         if not is_foreign:
             marked = definition.marked_schema(record.version, retired_by)
@@ -280,4 +280,4 @@ def _defaults_before(
 
 def has_pending_arguments(record: MachineRecord) -> bool:
     """Return True if a record has the default of an argument that is not in force."""
-    return not call_defaults_of(record).keys() <= recorded_calls(record).keys()
+    return not call_defaults_of(record).keys() <= recorded_calls(record).parts.keys()

@@ -47,7 +47,7 @@ def needs_row_check(
         old != new
         and any(needs_slices(rows, name) for name in definition.state.attributes)
         and structure_of(old) != structure_of(new)
-        and read_record(new).schema == definition.description
+        and definition.has_state_of(new)
     )
 
 

@@ -357,7 +357,7 @@ class Runner:
         if self.query_context is not None:
             # Before the first entry, a weak query sees the initial state, which no `prepare` has indexed.
             access = transaction.access
-            is_initial = access.is_query and not (access.rows.heads or self.record.schema)
+            is_initial = access.is_query and not (access.rows.heads or self.record.is_of_machine)
             scanned = indexes.keys() if is_initial else ()
             transaction.keep_indexes(IndexScope(indexes, self.record.version, scanned))
         else:  # Without a group, no `prepare` builds them.

@@ -29,10 +29,8 @@ from mosaik.machines.machine.replication.default_edits import default_flaw, edit
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.machines.machine.sweeps.store import SweepKind, sweeps_in
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.compare import command_names, compare_calls
-from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
-from mosaik.schema.calls.retired import recorded_calls
+from mosaik.schema.calls.retired import recorded_calls, recorded_trees
 from mosaik.schema.change import (
     SchemaChange,
     Verdict,
@@ -40,8 +38,9 @@ from mosaik.schema.change import (
     describe_refusals,
     needs_mark,
 )
-from mosaik.schema.compare import compare
+from mosaik.schema.compare import Change, compare
 from mosaik.schema.contents import Recorded
+from mosaik.schema.model import Role, Schema
 from mosaik.schema.recorded import read_record, structure_of, with_contents
 from mosaik.schema.verdicts import judge
 
@@ -55,8 +54,12 @@ _MALFORMED: Final = (
 )
 
 
+def _is_refused(change: SchemaChange) -> bool:
+    return change.verdict is Verdict.NEEDS_MARK
+
+
 class RowsCode(MachineCode):
-    """A `MachineCode` that records and compares the schema of the state as well as that of the commands."""
+    """A `MachineCode` that records and compares the whole description of a `Machine`."""
 
     def __init__(self, machine: AnyMachine, runner: Runner) -> None:
         self._runner = runner
@@ -68,15 +71,19 @@ class RowsCode(MachineCode):
         self._compared = lru_cache(maxsize=4)(self._compare)
         super().__init__(machine)
 
-    def record(self, version: int) -> MachineRecord:
+    def record(self, version: int, untagged: frozenset[str | int] = frozenset()) -> MachineRecord:
+        schema = self._definition.trees(version, untagged).schema
         # The code of an earlier version may have narrower types, which this code does not know.
-        schema = self._definition.description if version == self.version else None
-        return with_contents(super().record(version), Recorded(schema))
+        is_own = version == self.version
+        contents = Recorded(schema) if is_own else Recorded(marked=schema.only_arguments())
+        return with_contents(super().record(version), contents)
 
     def _tagged_like(self, previous: MachineRecord, version: int) -> MachineRecord:
         """Do `record`, without the tags that the calls have not had so far."""
-        calls = self._definition.commands_under(previous).schema(version)
-        return replace(self.record(version), schema=tuple(sorted(calls.items())))
+        return self.record(version, self._definition.commands_under(previous).untagged)
+
+    def count_unknown_tags(self, record: MachineRecord) -> int:
+        return len(self._definition.commands_under(record).untagged)
 
     def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
         if previous is None:
@@ -101,9 +108,9 @@ class RowsCode(MachineCode):
         return replace(self.successor(None, self.version), protocol=SUPPORTED.highest)
 
     def can_complete(self, record: MachineRecord) -> bool:
-        """Return True if a record lacks a schema of commands or of rows that this code can supply."""
+        """Return True if a record lacks a description that this code can supply."""
         if not self.describes(record):
-            return super().can_complete(record)
+            return True
         return record.version == self.version and read_record(record).schema is None
 
     def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
@@ -130,36 +137,38 @@ class RowsCode(MachineCode):
             return [needs_mark(text, "Check the node that wrote it")]
 
     def _compare(self, record: MachineRecord) -> list[SchemaChange]:
-        changes = self._compare_commands(recorded_calls(record), record.version, record.version)
-        if record.version < self.version:
-            in_force = dict(self.schemas[record.version - 1])
-            marked = self._compare_commands(in_force, self.version, record.version)
-            changes += [each for each in marked if each.verdict is not Verdict.NEEDS_MARK]
-            changes.insert(0, addition(f"version {self.version}"))
-        of_state = self._compare_state(record)
+        definition, recorded = self._definition, read_record(record)
+        schema = definition.row_schema(record)
+        old = schema.in_force if recorded.schema is None else recorded.schema.without_retired()
+        judged = self._judged(old, record, self.version)
+        if record.version < self.version or recorded.schema is None:
+            # Calls run as the version in force has them, until the marks of the next take effect.
+            judged = [it for it in judged if it[0].roles != Role.SENT or not _is_refused(it[1])]
+            roles = [Role.SENT] if recorded.schema is None else [Role.SENT, Role.RETURNED]
+            in_force = self._judged(recorded.calls.without_retired(), record, record.version)
+            judged += [it for it in in_force if Role.SENT in it[0].roles or it[0].roles in roles]
         # A message shows only the first refusals, and those of the calls repeat for each command.
-        refusals = [each for each in of_state if each.verdict is Verdict.NEEDS_MARK]
-        changes = [*refusals, *changes, *of_state]
+        judged.sort(key=lambda it: bool(it[0].call) == _is_refused(it[1]))
+        changes = [addition(f"version {self.version}")] if record.version < self.version else []
+        changes += [*(each for _, each in judged), *edited_defaults(definition.state, schema)]
         return sorted(dict.fromkeys(changes), key=lambda each: [*Verdict].index(each.verdict))
 
-    def _compare_state(self, record: MachineRecord) -> list[SchemaChange]:
-        state, own, version = self._definition.state, self._definition.description, record.version
-        schema, recorded = self._definition.row_schema(record), read_record(record)
-        old = schema.in_force if recorded.schema is None else recorded.schema.without_retired()
-        flaw = partial(default_flaw, self._definition)
-        differences = compare(self._name, old, own, recorded.history, version)
-        changes = [judge(each, version, flaw) for each in differences]
-        return [*changes, *edited_defaults(state, schema)]
+    def _judged(
+        self, old: Schema, record: MachineRecord, version: int
+    ) -> list[tuple[Change, SchemaChange]]:
+        """Return the changes from a record's description to a version of this code, with their verdicts."""
+        definition, recorded = self._definition, recorded_trees(record)
+        commands = definition.commands_under(record)
+        queries = definition.query_calls.tagged_like(record.version, recorded)
 
-    def _compare_commands(
-        self, recorded: dict[str, str], version: int, in_force: int
-    ) -> list[SchemaChange]:
-        calls = self._definition.command_calls.tagged_like(version, recorded)
-        own = calls.schema(version)
-        if own == recorded:
-            return []
-        defaults = call_defaults(calls.union, version, own.keys() - recorded.keys())
-        return compare_calls(self._name, recorded, own, defaults, in_force)
+        def flaw(tag: str, name: str) -> str:
+            if tag:
+                return default_flaw(definition, tag, name)
+            return commands.default_flaw(version, name) and queries.default_flaw(version, name)
+
+        own, history = definition.trees(version, commands.untagged), read_record(record).history
+        changes = compare(self._name, old, own.schema, history, record.version)
+        return [(each, judge(each, record.version, flaw)) for each in changes]
 
     def search_rows(self, record: MachineRecord, code: MachineRecord | None) -> MisfitSearch:
         runner, schema = self._runner, self._definition.row_schema(record)
@@ -185,7 +194,7 @@ class RowsCode(MachineCode):
         if refusal := describe_lost_mark(self._definition, record, self.stored_names()):
             raise GroupMismatch(refusal)
         declared = {each.method.name for each in self._definition.commands.values()}
-        lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
+        lacking = recorded_calls(record).calls.keys() - declared if self.describes(record) else ()
         if (timer := find_timer_of(self._runner.rows, lacking)) is not None:
             raise GroupMismatch(
                 f"{self._name} lacks the command {name_in(timer.command)}, but the timer {timer.key!r} "

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-A record has a *structure*, which is the calls and the `Schema`, and the defaults of what rows and calls
+A record has a *structure*, which is the `Schema`, and the defaults of what rows and calls
 may leave out. The two change at different times:
 
 * The structure comes from the code, once every member has the same: `successor`.
@@ -38,8 +38,8 @@ from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.primitives.machine_record import MachineRecord, has_room
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
-from mosaik.schema.calls.retired import deleted_items, recorded_calls
-from mosaik.schema.calls.tree import Pairs, tree_of
+from mosaik.schema.calls.retired import deleted_parts, recorded_calls, recorded_trees
+from mosaik.schema.calls.tree import Pairs
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Schema
 from mosaik.schema.recorded import read_record, structure_of, with_contents, with_defaults
@@ -78,19 +78,19 @@ def successor(
         [each for each in new.fields() if each.is_in_force and each.key in needed],
     )
     calls, earlier = recorded_calls(previous), old.defaults.arguments
-    arguments = {path: earlier[path] for path in earlier.keys() - calls.keys()}
+    arguments = {path: earlier[path] for path in earlier.keys() - calls.parts.keys()}
     arguments |= omissible_defaults(
         definition.commands_under(previous).union,
         structure.version,
         calls,
-        dict(structure.schema),
+        recorded_trees(structure),
         earlier,
     )
     history = old.history.after(old.in_force, new.in_force)
     contents = replace(
         read_record(structure),
         defaults=replace(encoded, arguments=arguments),
-        history=replace(history, deleted_arguments=deleted_items(calls, dict(structure.schema))),
+        history=replace(history, deleted_arguments=deleted_parts(calls, recorded_calls(structure))),
         revision=before.revision + (structure_of(structure) != structure_of(previous)),
     )
     return _fitted(with_contents(structure, contents), old.defaults.attributes)
@@ -106,8 +106,7 @@ def amended(definition: Definition, record: MachineRecord, marks: Container[str]
     fields = [each for each in fields if each.key not in kept]
     encoded = _encoded(definition, schema, defaults, names.difference(kept), fields)
     commands = definition.commands_under(record)
-    own = commands.schema(record.version)
-    pairs = Pairs(tree_of(recorded_calls(record)), tree_of(own))
+    pairs = Pairs(recorded_calls(record), commands.tree(record.version))
     added = added_defaults(commands.union, record.version, pairs, encoded.arguments)
     if ARGUMENTS_MARK in marks:
         added |= encoded.arguments
@@ -131,7 +130,7 @@ def _without_unused(
     definition: Definition, record: MachineRecord, marks: Container[str]
 ) -> RowSchema:
     """Return a record's schema without the defaults that are not in force and have no mark."""
-    schema, calls = definition.row_schema(record), recorded_calls(record)
+    schema, calls = definition.row_schema(record), recorded_calls(record).parts
     defaults, parts = schema.defaults, _parts_of(schema.stored)
     parts |= {("", name) for name in defaults.attributes if attribute_mark(name) in marks}
     for tag, fields in defaults.fields.items():

@@ -58,6 +58,7 @@ from mosaik.groups.bonds.wire import MachineInfo, UpgradeFailure, UpgradeReply, 
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Obstacle, Upgrade
 from mosaik.groups.runtime.machine.query_failures import report_query_failure
+from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.failure import MigrationFailure, announce
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
@@ -65,7 +66,6 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
-from mosaik.schema.calls.tags import unknown_tags
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
 from mosaik.schema.recorded import read_record, structure_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -239,10 +239,9 @@ class Activation:
             return code.successor(None, version)
         # If none fits, this node stops. Its own record of that version would not limit what it stores.
         fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
-        calls = dict(code.schemas[version - 1])
         return max(
             fitting or candidates,
-            key=lambda it: (_count_additions(code.compare(it)), _rank_unmarked(it, calls)),
+            key=lambda it: (_count_additions(code.compare(it)), _rank_unmarked(it, code)),
         )
 
     def _status(self) -> tuple[bytes, int]:
@@ -525,14 +524,14 @@ class Activation:
         self._was_refused = True
 
 
-def _rank_unmarked(record: MachineRecord, calls: dict[str, str]) -> tuple[int, bool]:
-    """Rank a record higher if it lacks tags of these calls, or retires nothing. Older code may need that."""
+def _rank_unmarked(record: MachineRecord, code: MachineCode) -> tuple[int, bool]:
+    """Rank a record higher if it lacks tags of this code, or retires nothing. Older code may need that."""
     schema = read_record(record).schema
     retires_nothing = schema is None or schema == schema.without_retired()
-    return len(unknown_tags(calls, dict(record.schema))), retires_nothing
+    return code.count_unknown_tags(record), retires_nothing
 
 
 def _count_additions(changes: list[SchemaChange]) -> tuple[int, int]:
     """Count those that end the way back, and then all."""
     additions = [each for each in changes if each.verdict is Verdict.ADDITION]
-    return sum(each.ends_rollback for each in additions), len(additions)
+    return sum(each.ends_rollback for each in changes), len(additions)

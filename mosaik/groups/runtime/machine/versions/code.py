@@ -94,9 +94,13 @@ class MachineCode:
         """The record with which this code would start a group, if peers may have another schema."""
         return None
 
+    def count_unknown_tags(self, record: MachineRecord) -> int:
+        """Return how many classes have a tag in this code's calls, and none in a record's."""
+        return 0
+
     def describes(self, record: MachineRecord) -> bool:
         """Return True if the record has a schema, and it is not that of a machine before a rebind."""
-        return record.signature == self._signature and bool(record.schema)
+        return record.signature == self._signature and bool(record.schema or record.is_of_machine)
 
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema that this code can supply."""
@@ -117,6 +121,11 @@ class MachineCode:
         A difference that a later record may resolve is returned instead. It counts only if none follows.
         """
         self.require_version(record.version, where)
+        if self.describes(record) and record.is_of_machine:
+            raise GroupMismatch(
+                f"a Machine has recorded the schema {where}, but {self._name} is a plain StateMachine "
+                "with the same signature. Start the node with the earlier class"
+            )
         schema = self.schemas[record.version - 1]
         if self.describes(record) and schema and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
