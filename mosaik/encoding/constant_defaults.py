@@ -14,7 +14,6 @@ Whatever these rules do not recognize may vary.
 """
 
 import builtins
-import copy
 import dis
 from collections.abc import Iterable
 from enum import EnumType
@@ -24,7 +23,14 @@ from typing import Any, Final, get_origin
 
 from msgspec import NODEFAULT
 
-from mosaik.encoding.records import RecordField, fields_of, is_attrs_class, is_model, is_record
+from mosaik.encoding.records import (
+    CopiedDefault,
+    RecordField,
+    fields_of,
+    is_attrs_class,
+    is_model,
+    is_record,
+)
 
 #: The classes that build a value from their arguments alone, by their top-level package.
 _PURE: Final = {
@@ -64,10 +70,10 @@ def _is_pure(function: Any, callers: tuple[Any, ...]) -> bool:
     if any(function is each for each in callers):
         return False
     callers = (*callers, function)
+    if isinstance(function, CopiedDefault):
+        return True
     if type(function) is partial:
         arguments: list[Any] = [*function.args, *function.keywords.values()]
-        if function.func is copy.deepcopy:  # It stands for a plain default that is mutable.
-            return True
         return _is_pure(function.func, callers) and all(
             _is_literal(each) or _is_pure(each, callers) for each in arguments
         )

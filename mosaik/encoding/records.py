@@ -115,6 +115,10 @@ class StoredAs:
             )
 
 
+class CopiedDefault(partial[Any]):
+    """The factory that stands for a plain default which is mutable. It returns a copy of that."""
+
+
 class RecordField(NamedTuple):
     """A field of a record class."""
 
@@ -318,7 +322,7 @@ def _model_fields(cls: Any) -> Iterator[RecordField]:
             # Pydantic gives each instance its own copy of a mutable default.
             factory: Callable[[], Any] | None = info.default_factory
             if factory is None and info.default.__hash__ is None:
-                factory = partial(copy.deepcopy, info.default)
+                factory = CopiedDefault(copy.deepcopy, info.default)
             if factory is None:
                 yield RecordField(name, annotation, info.default)
             else:

@@ -24,7 +24,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVa
 import msgspec
 
 from mosaik.encoding.annotations import variables_of
-from mosaik.encoding.records import NEVER, since_of
+from mosaik.encoding.records import NEVER, CopiedDefault, since_of
 from mosaik.encoding.wire_type import extended
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
@@ -192,7 +192,7 @@ def _require_first_definition(function: Callable[..., Any]) -> None:
 def _default(parameter: inspect.Parameter) -> Any:
     value = parameter.default
     if _has_mutable_default(parameter):
-        return msgspec.field(default_factory=partial(copy_value, copy_value(value)))
+        return msgspec.field(default_factory=CopiedDefault(copy_value, copy_value(value)))
     return value
 
 
