@@ -41,15 +41,20 @@ def check_backups(paths: Sequence[Path], report: ProgressCallback = ignore_progr
         files |= dict.fromkeys(groups, path)
     header = replace(
         parts[0].header,
+        made_ms=min(each.header.made_ms for each in parts),
         hot=all(each.header.hot for each in parts),
         groups=tuple(sorted({group for each in parts for group in each.header.groups})),
     )
     logs = tuple(log for each in parts for log in each.logs)
-    return BackupSet(files, BackupContents(header, logs, sum(each.size for each in parts)))
+    ends = {group: end for each in parts for group, end in each.ends.items()}
+    return BackupSet(files, BackupContents(header, logs, sum(each.size for each in parts), ends))
 
 
 def _files_in(path: Path) -> list[Path]:
     files = sorted(path.glob("*.backup")) if path.is_dir() else [path]
     if not files:
-        raise ConfigError(f"{path} holds no *.backup file; name the backups themselves")
+        raise ConfigError(
+            f"{path} holds no *.backup file; name the backups themselves, or a continuous backup as "
+            f"{path.absolute().as_uri()}"
+        )
     return files

@@ -25,20 +25,26 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, ignore_progress, no_progress
 from mosaik.consensus import advance_metadata
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.access import MAX_REVOKED, access_codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp
-from mosaik.storage.backup.format import BackupContents, LogHeader, read_runs, truncate_header
+from mosaik.storage.backup.format import (
+    BackupContents,
+    BackupHeader,
+    LogHeader,
+    read_runs,
+    truncate_header,
+)
 from mosaik.storage.backup.point import Moment, Point, require_retained
 from mosaik.storage.store.state import log_id_of
 
 
 class RewindReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What a restore up to a point keeps of one group's log, and what it leaves out.
+    """What a restore keeps of one group's log, and what it leaves out.
 
     Attributes:
         group: The group id, in hex.
@@ -76,6 +82,15 @@ class Rewind(NamedTuple):
     time_ms: int
     report: RewindReport
 
+    @property
+    def group(self) -> bytes:
+        return self.header.identity.group
+
+    @property
+    def point(self) -> Moment:
+        """The last entry that is kept."""
+        return Moment(self.report.index, round(self.report.time.timestamp() * 1000))
+
     def runs(self, backup: Path) -> Iterator[list[Entry[Any]]]:
         """Yield the entries of the resulting log."""
         for run in read_runs(backup, self.header):
@@ -96,11 +111,6 @@ def plan_rewinds(
     if until is None:
         return []
     headers = [header for header in contents.logs if header.identity.group in new_clusters]
-    if not headers:
-        raise ConfigError(
-            "--until requires --new-cluster; a replica of the existing cluster would fetch the later "
-            "entries again"
-        )
     if len(headers) > 1 and isinstance(until, int):
         raise ConfigError(
             f"each of the {len(headers)} groups has its own indices; give --until a time, or select "
@@ -108,9 +118,14 @@ def plan_rewinds(
         )
     with progress("finding the point", sum(header.count for header in headers)) as advance:
         return [
-            _plan(files[each.identity.group], each, until, advance, hot=contents.header.hot)
+            _plan(files[each.identity.group], each, contents.header, until, advance)
             for each in headers
         ]
+
+
+def report_whole(backup: Path, header: LogHeader, head: BackupHeader) -> RewindReport:
+    """Return the report of a log of which nothing is left out."""
+    return _plan(backup, header, head, header.last_id.index, ignore_progress).report
 
 
 class _Position:
@@ -150,7 +165,7 @@ class _LeftOut:
 
 
 def _plan(
-    backup: Path, header: LogHeader, until: Point, advance: ProgressCallback, *, hot: bool
+    backup: Path, header: LogHeader, head: BackupHeader, until: Point, advance: ProgressCallback
 ) -> Rewind:
     kept, last, left_out = _Position(header), _Position(header), _LeftOut()
     first = kept.moment
@@ -166,7 +181,7 @@ def _plan(
                 kept.advance(entry)
             elif entry.kind is EntryKind.COMMAND:
                 left_out.add(entry)
-    require_retained(until, first, last.moment)
+    require_retained(until, first, last.moment, head.current_ms)
     report = RewindReport(
         group=header.identity.group.hex(),
         index=kept.id.index,
@@ -177,7 +192,7 @@ def _plan(
         last_version=last.metadata.machine.version,
         commands_left_out=left_out.commands,
         revoked=tuple(sorted(left_out.revoked)),
-        is_committed=hot,
+        is_committed=head.hot,
     )
     return _continue_from(kept, header, left_out.payloads, last.moment.time_ms, report)
 

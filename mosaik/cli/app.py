@@ -32,6 +32,7 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _COMMANDS: Final = {
     "backup": ("cluster.administration", "Back up a running group to FILE."),
     "cluster": ("cluster.up", "Run a local cluster to experiment with."),
+    "drill": ("drill", "Prove a backup by restoring it and starting the machine."),
     "execute": ("cluster.calls", "Apply a command of your machine."),
     "key": ("key", "Manage group keys, credentials and ticket keys."),
     "kv": ("cluster.kv", "Read, write and watch the keys of a KeyValue group."),

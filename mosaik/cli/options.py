@@ -91,6 +91,11 @@ def encryption_option(command: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
+def configured_store_url() -> str | None:
+    """Return ``[storage] url``, for a command that has `data_dir_option`."""
+    return load_config(_config_file(), {}).storage.url
+
+
 def data_dir_option(command: Callable[..., None]) -> Callable[..., None]:
     """Give an offline command ``--config``, and the data directory that is given or configured."""
 
@@ -117,6 +122,13 @@ def data_dir_option(command: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
+cluster_option: Final = click.option(
+    "--cluster",
+    "clusters",
+    metavar="ID",
+    multiple=True,
+    help="The cluster to read, if the URL holds several of one group; a prefix of its id.",
+)
 config_option: Final = click.option("--config", "config_file", type=click.Path(), help=_CONFIG_HELP)
 #: For commands that take only the defaults of their other options from the file.
 offline_config_option: Final = click.option(

@@ -14,8 +14,9 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from mosaik.admin.fetch import Selection, fetch_backups, is_url
 from mosaik.cli.cluster.connection import Exit, connection_options, with_operator
-from mosaik.cli.options import encryption_option, group_id_of, json_option
+from mosaik.cli.options import cluster_option, encryption_option, group_id_of, json_option
 from mosaik.cli.output import (
     format_count,
     format_size,
@@ -34,7 +35,7 @@ from mosaik.state import RowChange, State, StateReader
 from mosaik.state.export.directory import check_target
 from mosaik.state.export.formats import WRITERS
 from mosaik.state.text import key_text, to_json, value_text
-from mosaik.storage.backup.point import format_time, parse_point
+from mosaik.storage.backup.point import Point, format_time, parse_point
 
 #: The rows that are printed at once. The first batch decides the width of the keys.
 _BATCH: Final = 1000
@@ -45,8 +46,7 @@ _FETCH_ATTEMPTS: Final = 3
 _from_option: Final = click.option(
     "--from",
     "backup",
-    metavar="BACKUP",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="URL|FILE",
     help="Read this backup instead of a running group.",
 )
 _member_option: Final = click.option(
@@ -71,6 +71,7 @@ def state() -> None:
     "--at", metavar="INDEX|TIME", help="Show the state after this entry, or at this time."
 )
 @_from_option
+@cluster_option
 @_member_option
 @connection_options(takes_id=True)
 @encryption_option
@@ -84,7 +85,7 @@ def show(
     a JSON object. Exits with status 5 if there is no such row.
     """
     point = None if at is None else parse_point(at)
-    with _open(history=point is not None, **source) as reader:
+    with _open(point, **source) as reader:
         found = reader.state(point)
     rows = None if attribute is None else found.rows(attribute, ... if key is None else key)
     _print_position(found)
@@ -103,6 +104,7 @@ def show(
 @click.argument("attribute")
 @click.argument("key", required=False)
 @_from_option
+@cluster_option
 @_member_option
 @connection_options(takes_id=True)
 @encryption_option
@@ -115,7 +117,7 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
     """
     index = count = 0
     with (
-        _open(history=True, **source) as reader,
+        _open(None, history=True, **source) as reader,
         closing(reader.history(attribute, ... if key is None else key)) as changes,
     ):
         for change in changes:
@@ -146,6 +148,7 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
     "--at", metavar="INDEX|TIME", help="Export the state after this entry, or at this time."
 )
 @_from_option
+@cluster_option
 @_member_option
 @connection_options(takes_id=True)
 @encryption_option
@@ -165,10 +168,9 @@ def export(
     """
     point = None if at is None else parse_point(at)
     check_target(directory, format)
-    with _open(history=point is not None, **source) as reader:
+    with _open(point, **source) as reader:
         found = reader.state(point)
     _print_position(found)
-    print_admin_warnings()
     progress = partial(progress_bar, unit="rows")
     counts = found.export(directory, *attributes, format=format, progress=progress)
     files = [(str(path), count, path.stat().st_size) for path, count in counts.items()]
@@ -183,22 +185,39 @@ def export(
 
 
 @contextmanager
-def _open(backup: Path | None, **options: Any) -> Generator[StateReader]:
-    """Read the given backup, or else one from the running group."""
+def _open(
+    point: Point | None,
+    backup: str | None,
+    clusters: tuple[str, ...],
+    history: bool = False,
+    **options: Any,
+) -> Generator[StateReader]:
+    """Read the given backup, or else one from the running group, for a point or for its whole history."""
     read = partial(StateReader, progress=progress_bar)
+    print_admin_warnings()
+    if clusters and not is_url(backup):
+        raise click.UsageError("--cluster applies to --from URL")
     if backup is None:
         with TemporaryDirectory(prefix="mosaik-") as directory:
-            backup = Path(directory, "fetched")
-            if status := _fetch(target=backup, **options):
+            target = Path(directory, "fetched")
+            if status := _fetch(target=target, history=history or point is not None, **options):
                 raise click.exceptions.Exit(status)
-            yield read(backup)
+            yield read(target)
         return
     if options["member"] or options["bootstrap"]:
-        raise click.UsageError("--from reads a file; leave out --member and --bootstrap")
+        raise click.UsageError("--from reads a backup; leave out --member and --bootstrap")
     group = options["group"]
     if click.get_current_context().get_parameter_source("group") is ParameterSource.DEFAULT:
         group = ""
-    reader = read(backup, group=group and group_id_of(group, options["config_file"]))
+    group = group and group_id_of(group, options["config_file"])
+    if is_url(backup):
+        groups = [group] if group else []
+        selection = Selection(point, groups, clusters, is_single=True, from_oldest=history)
+        with TemporaryDirectory(prefix="mosaik-") as directory:
+            (fetched,) = fetch_backups(backup, Path(directory), selection, progress_bar)
+            yield read(fetched.path)
+        return
+    reader = read(backup, group=group)
     if not reader.is_committed:
         print_warning(f"{backup} is of a stopped node, so its last entries may be uncommitted")
     yield reader

@@ -8,15 +8,17 @@ import shutil
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from mosaik._system.syncs import sync_directory
 from mosaik._util.loops import run_in_thread
 from mosaik.client.operator import Operator, find_groups
 from mosaik.client.settings import Settings
-from mosaik.errors import MosaikError, StorageUnavailable
+from mosaik.errors import StorageMismatch, StorageUnavailable
 from mosaik.primitives.ids import FAMILY_SIZE, Digest
 from mosaik.storage.backup.file import backup_path
 from mosaik.storage.backup.format import check_backup, is_encrypted
+from mosaik.storage.backup.point import Moment
 
 
 async def back_up_groups(
@@ -54,17 +56,26 @@ async def back_up_groups(
     return str(path), size
 
 
-def find_omitted(directory: Path) -> list[bytes] | None:
-    """Return the member's groups that such a backup lacks, or None if that needs an encryption key."""
-    files = sorted(directory.iterdir(), key=lambda file: file.stat().st_size)
+class BackupSummary(NamedTuple):
+    """The last entry of each group in a backup, and the groups of its member that it lacks."""
+
+    points: dict[bytes, Moment]
+    omitted: list[bytes]
+
+
+def summarize(backup: Path, report: Callable[[int], None]) -> BackupSummary | None:
+    """Read a file or such a directory back. Return None if its encryption key is not in use."""
+    files = sorted(backup.iterdir()) if backup.is_dir() else [backup]
     try:
-        known = check_backup(files[0], lambda _: None).header.groups
-    except MosaikError:
+        parts = [check_backup(file, report) for file in files]
+    except StorageMismatch:
         if is_encrypted(files[0]):
             return None
         raise
-    families = {bytes.fromhex(file.stem)[-FAMILY_SIZE:] for file in files}
-    return [group for group in known if group[-FAMILY_SIZE:] not in families]
+    points = {group: end for each in parts for group, end in each.ends.items()}
+    families = {group[-FAMILY_SIZE:] for group in points}
+    omitted = [each for each in parts[0].header.groups if each[-FAMILY_SIZE:] not in families]
+    return BackupSummary(points, omitted)
 
 
 def _begin(draft: Path, path: Path) -> None:

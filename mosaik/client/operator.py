@@ -26,7 +26,7 @@ import msgspec
 
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
-from mosaik.admin.rewind import RewindReport, plan_rewinds
+from mosaik.admin.rewind import RewindReport
 from mosaik.client.connection import authenticate
 from mosaik.client.parent_node import load_client_config
 from mosaik.client.search import MemberSearch, most_specific
@@ -289,6 +289,7 @@ class Operator:
         until: int | datetime | str | None = None,
         groups: Sequence[str] = (),
         all_groups: bool = False,
+        clusters: Sequence[str] = (),
         snapshots: str | None = None,
         encryption_key: EncryptionKey | None = None,
         dry_run: bool = False,
@@ -298,7 +299,8 @@ class Operator:
         It needs no connection, so call it on the class. Cancelling the call does not stop the restore.
 
         Args:
-            backup: A file on this host, a directory of ``*.backup`` files, or a list of either.
+            backup: The URL of a continuous backup. Or a file on this host, a directory of ``*.backup``
+                files, or a list of either.
             url: The store's URL, or the name of a backend. It may hold other groups already.
             data_dir: The node's data directory. It is created if necessary.
             new_cluster: Start a new cluster with this node as the only voter. Otherwise the node joins
@@ -306,53 +308,57 @@ class Operator:
             until: With ``new_cluster``, the index of the last entry to keep, or a time with a time zone.
                 Revoked credentials and retired keys stay so.
             groups: With ``new_cluster``, the hex ids of the groups to which it applies, or prefixes of
-                them. It is needed if the backup holds several.
+                them. It is needed if the backup holds several. From a URL, only these are restored.
             all_groups: Apply ``new_cluster`` to every group, instead of listing them.
+            clusters: The hex id of the cluster to restore, or a prefix of it, for each group of which
+                the URL holds several clusters.
             snapshots: The URL of the node's snapshot store, unless that is in ``data_dir``.
             encryption_key: Decrypts the backup, and encrypts the new store.
             dry_run: Check the backup and the point, and write nothing.
 
         Returns:
-            What ``until`` leaves out of each group. Without it, the list is empty.
+            The point of each group, and what ``until`` leaves out. The groups to which that applies
+            come first.
 
         Raises:
-            NotRetained: The backup does not hold the state at ``until``.
+            NotRetained: ``until`` is before the backup, in a gap, or after its end.
             ConfigError: The arguments do not fit each other or the backup.
             StorageError: The backup cannot be read, or the store cannot be created.
         """
         point = None if until is None else parse_point(until)
         if not isinstance(cast("object", encryption_key), EncryptionKey | None):
             raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
-        if groups and (isinstance(groups, str) or not new_cluster):
-            raise ConfigError("groups must be a list of ids, and requires new_cluster=True")
-        if all_groups and not new_cluster:
-            raise ConfigError("all_groups requires new_cluster=True")
+        if isinstance(groups, str) or isinstance(clusters, str):
+            raise ConfigError("groups and clusters must be lists of ids")
 
         def run() -> list[RewindReport]:
             # Other operations need none of the offline tools, which are slow to import.
-            from mosaik.admin.backup_set import check_backups
-            from mosaik.admin.restore import restore_store, select_new_clusters
+            from mosaik.admin.restore import restore_store
+            from mosaik.admin.restore_plan import plan_restore
 
-            named = [backup] if isinstance(backup, str | os.PathLike) else backup
-            with using_keys((encryption_key,) if encryption_key else ()):
-                files, contents = check_backups([Path(each) for each in named])
-                clusters = (
-                    select_new_clusters(contents, groups, all_groups=all_groups)
-                    if new_cluster
-                    else []
-                )
-                rewinds = plan_rewinds(files, contents, clusters, point)
+            with (
+                using_keys((encryption_key,) if encryption_key else ()),
+                plan_restore(
+                    [backup] if isinstance(backup, str | os.PathLike) else backup,
+                    new_cluster=new_cluster,
+                    until=point,
+                    groups=groups,
+                    all_groups=all_groups,
+                    clusters=clusters,
+                ) as plan,
+            ):
+                reports = plan.reports()
                 if not dry_run:
                     restore_store(
-                        files,
-                        contents,
+                        plan.files,
+                        plan.contents,
                         url,
                         data_dir=Path(data_dir),
                         snapshots=snapshots,
-                        new_clusters=clusters,
-                        rewinds=rewinds,
+                        new_clusters=plan.new_clusters,
+                        rewinds=plan.rewinds,
                     )
-            return [each.report for each in rewinds]
+            return reports
 
         return await run_in_thread(run)
 

@@ -71,6 +71,7 @@ class StateReader:
         self.first_index: Final[int] = snapshot.last_included.index if snapshot else 1
         self.last_index: Final[int] = self._log.last_id.index
         self.is_committed: Final[bool] = contents.header.hot
+        self._current_ms = contents.header.current_ms
 
     def state(self, at: int | datetime | str | None = None) -> State:
         """Return the newest state, or an earlier one.
@@ -93,7 +94,7 @@ class StateReader:
                 first = first if first.index else last
                 if not last.is_after(point):
                     replay.apply(entry, effects_of(entry))
-        require_retained(point, first, last)
+        require_retained(point, first, last, self._current_ms)
         if replay.moment == last and not replay.attributes.names():
             raise no_rows_error()
         return replay.state()

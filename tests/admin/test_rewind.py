@@ -44,7 +44,7 @@ class BadNotes(Notes, version=2):
 
 
 async def restore(backup: Path, node: Path, until: Any, **options: Any) -> RewindReport:
-    (report,) = await Operator.restore(
+    report, *_ = await Operator.restore(
         backup, "sqlite", data_dir=node, new_cluster=True, until=until, **options
     )
     return report

@@ -10,6 +10,7 @@ from mosaik._util.loops import run_in_thread
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import Exit, with_keys, with_operator
 from mosaik.cli.cluster.status import format_sweep
+from mosaik.cli.config import load_config
 from mosaik.cli.options import history_option, json_option
 from mosaik.cli.output import (
     QUARANTINED,
@@ -27,14 +28,16 @@ from mosaik.cli.output import (
     printable,
     progress_bar,
 )
-from mosaik.client.node_backup import back_up_groups, find_omitted
+from mosaik.cli.points import point_lines, points_as_json
+from mosaik.client.node_backup import BackupSummary, back_up_groups, summarize
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
 from mosaik.encoding.digest import short
-from mosaik.errors import GroupTerminated, MosaikError, OutcomeUnknown
+from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
 from mosaik.groups.status import GroupReport, SnapshotReport
+from mosaik.primitives.encryption import Keys, read_keys, using_keys
 
 
 @click.group()
@@ -189,7 +192,8 @@ async def backup(
     With --all-groups, FILE becomes a directory with one file for each group. If the member has further
     groups, the command names them and exits with status 1.
 
-    The backup is encrypted only if the member has an encryption key. Restore it with `mosaik
+    The backup is encrypted only if the member has an encryption key. The command prints the index and the
+    time that it reaches, unless that needs a key which is not configured here. Restore it with `mosaik
     log restore`.
     """
     with progress_bar("backing up", None, "bytes") as count:
@@ -202,9 +206,13 @@ async def backup(
                 target, size = await operator.backup(
                     file, member, history=history, on_progress=count
                 )
-    print_result({"file": target, "bytes": size}, f"{target}: {format_size(size)}", as_json=as_json)
-    omitted = await run_in_thread(find_omitted, Path(target)) if all_groups else []
-    if omitted is None:
+    config_file = click.get_current_context().params["config_file"]
+    summary = await run_in_thread(_read_back, Path(target), config_file)
+    points = summary.points if summary else {}
+    result = {"file": target, "bytes": size, "points": points_as_json(points) if summary else None}
+    print_result(result, [f"{target}: {format_size(size)}", *point_lines(points)], as_json=as_json)
+    omitted = summary.omitted if summary and all_groups else []
+    if summary is None and all_groups:
         print_warning(
             "without the encryption key, it is unknown whether the member has further groups"
         )
@@ -214,6 +222,16 @@ async def backup(
             "of --config must have a [groups.NAME] with the key_file of each"
         )
     return Exit.FAILED if omitted else Exit.OK
+
+
+def _read_back(backup: Path, config_file: str | None) -> BackupSummary | None:
+    """Summarize a new backup, with the configured encryption keys if this user may read them."""
+    config = load_config(config_file, {})
+    keys: Keys = ()
+    with suppress(ConfigError):
+        keys = read_keys(config.storage.key_files(), config.network.allow_group_access)
+    with using_keys(keys), progress_bar("reading it back", None) as advance:
+        return summarize(backup, advance)
 
 
 @click.command()

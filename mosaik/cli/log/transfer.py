@@ -1,22 +1,24 @@
 """``mosaik log copy``, ``backup`` and ``restore``: move logs between stores and files."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
+from functools import wraps
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 import msgspec
 
 from mosaik.admin.backup import back_up_store
-from mosaik.admin.backup_set import check_backups
 from mosaik.admin.copy import copy_store
 from mosaik.admin.restore import (
     RestoreResult,
     restore_store,
-    select_new_clusters,
 )
-from mosaik.admin.rewind import RewindReport, plan_rewinds
+from mosaik.admin.restore_plan import RestorePlan, plan_restore
+from mosaik.admin.rewind import RewindReport
 from mosaik.cli.options import (
+    cluster_option,
+    configured_store_url,
     data_dir_option,
     encryption_option,
     group_access_option,
@@ -36,9 +38,9 @@ from mosaik.cli.output import (
     print_warning,
     progress_bar,
 )
+from mosaik.cli.points import point_lines, points_as_json
 from mosaik.encoding.digest import short
-from mosaik.errors import ConfigError
-from mosaik.storage.backup.point import format_time, parse_point
+from mosaik.storage.backup.point import Moment, format_time, parse_point
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
 
@@ -163,15 +165,23 @@ _REWIND_WARNING: Final = (
 )
 
 
+def _store_defaults_to_configured(command: Callable[..., None]) -> Callable[..., None]:
+    """Take a single argument for the backup. Click would take it for the store."""
+
+    @wraps(command)
+    def run(sources: tuple[str, ...], url: str, **options: Any) -> None:
+        store = url if sources else configured_store_url()
+        if store is None:
+            raise click.UsageError("name the store after the backup, or set [storage] url")
+        command(sources=sources or (url,), url=store, **options)
+
+    return run
+
+
 @click.command()
-@click.argument(
-    "files",
-    metavar="FILE...",
-    nargs=-1,
-    required=True,
-    type=click.Path(exists=True, path_type=Path),
-)
-@click.argument("url")
+@click.argument("sources", metavar="BACKUP...", nargs=-1)
+@click.argument("url", metavar="[STORE]")
+@_store_defaults_to_configured
 @data_dir_option
 @snapshots_option
 @click.option(
@@ -185,7 +195,8 @@ _REWIND_WARNING: Final = (
     "groups",
     metavar="NAME|ID",
     multiple=True,
-    help="The group for --new-cluster, if the backup holds several; repeatable.",
+    help="The group for --new-cluster, if the backup holds several; repeatable. From a URL, "
+    "no other is restored.",
 )
 @click.option("--all-groups", is_flag=True, help="Apply --new-cluster to every group.")
 @click.option(
@@ -193,13 +204,14 @@ _REWIND_WARNING: Final = (
     metavar="INDEX|TIME",
     help="Restore the state at this point, and leave out all later entries. Requires --new-cluster.",
 )
+@cluster_option
 @click.option("--dry-run", is_flag=True, help="Check the backup and the point, and write nothing.")
 @yes_option
 @group_access_option
 @encryption_option
 @json_option
 def restore(
-    files: tuple[Path, ...],
+    sources: tuple[str, ...],
     url: str,
     data_dir: Path | None,
     snapshots: str | None,
@@ -207,69 +219,80 @@ def restore(
     groups: tuple[str, ...],
     all_groups: bool,
     until: str | None,
+    clusters: tuple[str, ...],
     dry_run: bool,
     yes: bool,
     allow_group_access: bool,
     as_json: bool,
 ) -> None:
-    """Restore one or more backups into the store at URL.
+    """Restore a continuous backup, or backup files, into a store.
 
-    A directory stands for its *.backup files. The store is created, unless it holds other groups already.
+    BACKUP is a URL as in [backup] url, or a file, or a directory of *.backup files. STORE is a store's URL,
+    by default the configured one. It is created, unless it holds other groups already.
 
     The store belongs to the node whose key is in --data-dir, or to a new node if there is no key. Without
     --data-dir, it belongs to the node that was backed up. Unless --new-cluster is given, it joins its groups
     as a new replica, and votes only after the leader has promoted it.
 
     --until names the last entry to keep, or a time such as 2026-03-01T14:30:00Z. The command first says what
-    it will leave out. Revoked credentials and retired keys stay so.
+    it will leave out, and refuses a point that the backup lacks. Revoked credentials and retired keys
+    stay so.
 
     A new cluster runs no task of a Machine until `mosaik task release`.
     """
     point = None if until is None else parse_point(until)
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
-    with progress_bar("checking the backup", None) as advance:
-        paths, contents = check_backups(files, advance)
-    original_peer = contents.header.peer
-    if groups and not new_cluster:
-        raise ConfigError("--group requires --new-cluster")
-    if all_groups and not new_cluster:
-        raise ConfigError("--all-groups requires --new-cluster")
-    prefixes = [*map(group_id_of, groups)]
-    new_clusters = (
-        select_new_clusters(contents, prefixes, all_groups=all_groups) if new_cluster else []
-    )
-    rewinds = plan_rewinds(paths, contents, new_clusters, point, progress_bar)
-    reports = [each.report for each in rewinds]
-    for report in reports:
-        click.echo("\n".join(_rewind_lines(report)), err=True)
-    planned = {"until": msgspec.to_builtins(reports)} if reports else {}
-    if dry_run:
-        subject = f"{files[0]} is" if len(files) == 1 else "The backups are"
-        print_result(planned, f"{subject} intact. Nothing was written.", as_json=as_json)
-        return
-    if data_dir is not None and not (data_dir / KEY_NAME).exists():
-        print_warning(
-            f"{data_dir} has no node key, so the store will belong to a new node; the backup is of node "
-            f"{short(original_peer)}"
-        )
-    if new_clusters and not yes:
-        affected = [f"Forcing a new cluster for group {short(group)}." for group in new_clusters]
-        confirm([*affected, *(_REWIND_WARNING if rewinds else _NEW_CLUSTER_WARNING)], "new")
-    result = restore_store(
-        paths,
-        contents,
-        url,
-        data_dir=data_dir,
-        snapshots=snapshots,
-        new_clusters=new_clusters,
-        rewinds=rewinds,
-        allow_group_access=allow_group_access,
+    with plan_restore(
+        sources,
+        new_cluster=new_cluster,
+        until=point,
+        groups=[*map(group_id_of, groups)],
+        all_groups=all_groups,
+        clusters=clusters,
         progress=progress_bar,
-    )
+    ) as plan:
+        original_peer = plan.contents.header.peer
+        reports = [each.report for each in plan.rewinds]
+        for report in reports:
+            click.echo("\n".join(_rewind_lines(report)), err=True)
+        planned: dict[str, object] = {"points": points_as_json(plan.points)}
+        if reports:
+            planned["until"] = msgspec.to_builtins(reports)
+        if dry_run:
+            subject = "The backup is" if len(sources) == 1 else "The backups are"
+            lines = [*point_lines(plan.points), f"{subject} intact. Nothing was written."]
+            print_result(planned, lines, as_json=as_json)
+            return
+        if data_dir is not None and not (data_dir / KEY_NAME).exists():
+            print_warning(
+                f"{data_dir} has no node key, so the store will belong to a new node; the backup is of "
+                f"node {short(original_peer)}"
+            )
+        if plan.new_clusters and not yes:
+            _confirm_new_clusters(plan)
+        result = restore_store(
+            plan.files,
+            plan.contents,
+            url,
+            data_dir=data_dir,
+            snapshots=snapshots,
+            new_clusters=plan.new_clusters,
+            rewinds=plan.rewinds,
+            allow_group_access=allow_group_access,
+            progress=progress_bar,
+        )
     if as_json:
         print_json(_as_json(result) | planned)
     else:
-        print_lines(_lines(result, original_peer))
+        print_lines(_lines(result, original_peer, plan.points))
+
+
+def _confirm_new_clusters(plan: RestorePlan) -> None:
+    affected = [
+        f"Forcing a new cluster for group {short(group)}, from {plan.points[group]}."
+        for group in plan.new_clusters
+    ]
+    confirm([*affected, *(_REWIND_WARNING if plan.rewinds else _NEW_CLUSTER_WARNING)], "new")
 
 
 def _rewind_lines(report: RewindReport) -> Iterator[str]:
@@ -293,7 +316,9 @@ def _rewind_lines(report: RewindReport) -> Iterator[str]:
         yield "  The backup is of a stopped node. Its last entries may never have been committed."
 
 
-def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
+def _lines(
+    result: RestoreResult, original_peer: bytes, points: Mapping[bytes, Moment]
+) -> Iterator[str]:
     origin = (
         "" if result.peer == original_peer else f", from a backup of node {short(original_peer)}"
     )
@@ -301,6 +326,7 @@ def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
     for log in result.logs:
         store = log.hard_state.store.hex()
         yield f"group {short(log.identity.group)}: {log.count:,} entries, store id {store}"
+        yield f"  restored up to {points[log.identity.group]}"
         if log.snapshot is not None:
             yield f"  snapshot up to entry {log.snapshot.last_included.index} in {result.snapshots}"
         if not log.hard_state.cluster_id:

@@ -42,6 +42,7 @@ from collections.abc import (
     Generator,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from contextlib import AbstractAsyncContextManager, aclosing
@@ -78,6 +79,7 @@ from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.old_release import old_data_error
 from mosaik.primitives.position import Count
+from mosaik.storage.backup.point import Moment
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import Decoder
@@ -121,6 +123,11 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     def now(cls, url: str, peer: bytes, *, hot: bool, groups: Iterable[bytes] = ()) -> BackupHeader:
         known = tuple(sorted({*map(bytes, groups)}))
         return cls(time.time_ns() // 1_000_000, __version__, url, peer, hot, known)
+
+    @property
+    def current_ms(self) -> int:
+        """A time up to which the backup has all that was committed, or 0. A stopped node may be stale."""
+        return self.made_ms if self.hot else 0
 
 
 class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
@@ -310,10 +317,14 @@ class BackupEncoder:
         """Yield a log, given the bytes of its snapshot and then its entries. Neither is verified."""
         yield self._log_frame(header)
         for piece in pieces:
-            if isinstance(piece, bytes):
-                yield from self._snapshot_frames(piece)
-            else:
-                yield self._entries_frame(piece)
+            yield from self.piece_frames(piece)
+
+    def piece_frames(self, piece: bytes | list[Entry[Any]]) -> Iterator[bytes]:
+        """Yield one more piece of the log that `frames` has begun."""
+        if isinstance(piece, bytes):
+            yield from self._snapshot_frames(piece)
+        else:
+            yield self._entries_frame(piece)
 
     def finish(self) -> bytes:
         return _frame(
@@ -390,25 +401,31 @@ Piece = BackupHeader | LogHeader | bytes | list[Entry[Any]] | BackupTrailer
 
 
 class BackupContents(NamedTuple):
-    """A summary of a backup that was verified completely."""
+    """A summary of a backup that was verified completely. ``ends`` has the last entry of each group."""
 
     header: BackupHeader
     logs: tuple[LogHeader, ...]
     size: int
+    ends: Mapping[bytes, Moment]
 
 
 def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:
     """Read and verify a whole backup, and ``report`` the number of entries in each run."""
     headers: list[BackupHeader] = []
     logs: list[LogHeader] = []
+    ends: dict[bytes, Moment] = {}
     for piece in read_backup(path):
         if isinstance(piece, BackupHeader):
             headers.append(piece)
         elif isinstance(piece, LogHeader):
             logs.append(piece)
-        elif isinstance(piece, list) and report is not None:
-            report(len(piece))
-    return BackupContents(headers[0], tuple(logs), path.stat().st_size)
+            time_ms = piece.snapshot.metadata.time_ms if piece.snapshot else 0
+            ends[piece.identity.group] = Moment(piece.last_pruned.index, time_ms)
+        elif isinstance(piece, list):
+            ends[logs[-1].identity.group] = Moment(piece[-1].index, piece[-1].time_ms)
+            if report is not None:
+                report(len(piece))
+    return BackupContents(headers[0], tuple(logs), path.stat().st_size, ends)
 
 
 def read_runs(path: Path, header: LogHeader) -> Generator[list[Entry[Any]]]:

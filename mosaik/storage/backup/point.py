@@ -30,13 +30,22 @@ class Moment(NamedTuple):
         """Return True if ``point`` does not include this entry."""
         return self.index > point if isinstance(point, int) else self.time > point
 
+    def is_before(self, point: Point) -> bool:
+        """Return True if ``point`` is a later index, or in a later millisecond."""
+        return self.index < point if isinstance(point, int) else self.time + _MILLISECOND <= point
+
     def __str__(self) -> str:
-        return f"index {self.index} ({format_time(self.time)})"
+        return f"index {self.index} ({format_time(self.time)})" if self.index else "the beginning"
 
 
 def format_time(time: datetime) -> str:
     """Return a time in a form that `parse_point` accepts."""
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def format_point(point: Point) -> str:
+    """Return a point as a message names it."""
+    return f"index {point}" if isinstance(point, int) else format_time(point)
 
 
 def parse_point(value: object) -> Point:
@@ -62,24 +71,21 @@ def parse_point(value: object) -> Point:
     return point
 
 
-def require_retained(point: Point, first: Moment, last: Moment) -> None:
+def require_retained(point: Point, first: Moment, last: Moment, current_ms: int = 0) -> None:
     """Raise `NotRetained` unless a history from ``first`` to ``last`` has the state at ``point``.
 
-    A time after ``last`` names the last state.
+    ``current_ms`` is a time at which ``last`` was known to be the newest entry. After both, the group may
+    have had commands that the history lacks.
     """
     if first.is_after(point):
-        remedy = (
-            "use a backup that is older or was made with --history. To retain more in future, set "
-            "[backup] url"
-        )
-    elif isinstance(point, int) and point > last.index:
-        remedy = "use a newer backup"
+        remedy = "use a backup that is older or was made with --history, or a continuous backup"
+    elif last._replace(time_ms=max(last.time_ms, current_ms)).is_before(point):
+        remedy = "name none for the newest state, or use a newer backup"
     else:
         return
-    name = f"index {point}" if isinstance(point, int) else format_time(point)
     raise NotRetained(
-        f"{name} is outside the retained history, which reaches from {first} to {last}; choose a "
-        f"point in that range, or {remedy}",
+        f"{format_point(point)} is outside the retained history, which reaches from {first} to {last}; "
+        f"choose a point in that range, or {remedy}",
         first=first.index,
         last=last.index,
     )

@@ -1,6 +1,8 @@
 """Made-up logs, and the objects of a continuous backup that hold their parts."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Sequence
+from pathlib import Path
 from typing import Any
 
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -9,7 +11,7 @@ from mosaik.storage.backup.continuous.bucket import Bucket
 from mosaik.storage.backup.continuous.coverage import Coverage
 from mosaik.storage.backup.continuous.names import BackupObject
 from mosaik.storage.backup.continuous.run_format import RunHeader
-from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader
+from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, check_backup
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.format import Encoder, Header
 from mosaik.storage.store.state import log_id_of
@@ -66,6 +68,17 @@ class Log:
             yield encoder.finish()
 
         return await bucket.put_base(header, last * 1000, frames())
+
+
+async def put_backup(bucket: Bucket, path: Path) -> BackupObject:
+    """Store the unencrypted backup of a running group as a base."""
+    contents = check_backup(path)
+    (header,), (end,) = contents.logs, contents.ends.values()
+
+    async def frames() -> AsyncGenerator[bytes, None]:
+        yield await asyncio.to_thread(path.read_bytes)
+
+    return await bucket.put_base(header, end.time_ms, frames())
 
 
 async def coverage_of(bucket: Bucket) -> Coverage:

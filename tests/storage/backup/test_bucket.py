@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Callable
 
 import pytest
 
@@ -181,6 +181,12 @@ def test_url_without_a_location_is_refused(url: str) -> None:
 # -- races -----------------------------------------------------------------------------------------
 
 
+async def pause(length: float) -> None:
+    """Let the other tasks run for a number of turns that is proportional to ``length``."""
+    for _ in range(int(length * 20)):
+        await asyncio.sleep(0)
+
+
 class _Racing(MemorySnapshotStore):
     """A store whose changes land late, and which checks after each that the recovery point is not lower."""
 
@@ -190,12 +196,12 @@ class _Racing(MemorySnapshotStore):
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
         data = [block async for block in blocks]
-        await asyncio.sleep(self.random.expovariate(1))
+        await pause(self.random.expovariate(1))
         self._objects[name] = data
         self._check()
 
     async def delete(self, name: str) -> None:
-        await asyncio.sleep(self.random.random())
+        await pause(self.random.random())
         await super().delete(name)
         self._check()
 
@@ -222,7 +228,7 @@ async def race(seed: int) -> None:
 
     async def tidy() -> None:
         for _ in range(3):
-            await asyncio.sleep(choose.uniform(0, 4))
+            await pause(choose.uniform(0, 4))
             found = await coverage_of(bucket)
             try:
                 await bucket.merge(found.runs)
@@ -239,7 +245,18 @@ async def race(seed: int) -> None:
     assert indices[-1] == store.point
 
 
-@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 12), marks=pytest.mark.slow)])
+@pytest.fixture
+def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Decode on the event loop, so that a seed decides the whole race."""
+
+    async def run_inline(function: Callable[..., object], *arguments: object) -> object:
+        return function(*arguments)
+
+    monkeypatch.setattr("mosaik.storage.backup.continuous.bucket.run_in_thread", run_inline)
+
+
+@pytest.mark.usefixtures("without_threads")
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 100), marks=pytest.mark.slow)])
 async def test_recovery_point_never_moves_back_while_members_race(seeds: range) -> None:
     for seed in seeds:
         await race(seed)
@@ -248,7 +265,7 @@ async def test_recovery_point_never_moves_back_while_members_race(seeds: range) 
 async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes]) -> None:
     """Replace the run that has the same start, as if names held only that."""
     data = [block async for block in blocks]
-    await asyncio.sleep(store.random.expovariate(1))
+    await pause(store.random.expovariate(1))
     start = name.split("-")[:5]
     for other in [each for each in store._objects if each.split("-")[:5] == start]:
         if name.endswith(".run") and other.endswith(".run"):
@@ -258,6 +275,7 @@ async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes])
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_threads")
 @pytest.mark.parametrize(
     "planted",
     [
@@ -272,7 +290,7 @@ async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes])
 async def test_race_catches_a_planted_bug(planted: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     planted.plant(monkeypatch)
     with pytest.raises(AssertionError, match="the recovery point moved back"):
-        await test_recovery_point_never_moves_back_while_members_race(range(30))
+        await test_recovery_point_never_moves_back_while_members_race(range(100))
 
 
 async def test_expiry_without_reading_the_base_back_is_caught(

@@ -231,6 +231,7 @@ class ForkedBackup(CorruptEntry):
             "histories, as after a disk was cloned or rolled back"
         )
         super().__init__(index, reason, url=url)
+        self.stored = stored
 
 
 def run_header_of(content: Content) -> RunHeader | None:

@@ -1,0 +1,326 @@
+"""Turn a continuous backup into ordinary backup files, which every other tool reads.
+
+Theory of operation
+-------------------
+The objects that `plan_path` chooses are copied, as they are, into a local directory. So the members may
+go on merging and expiring. If an object vanishes before it is copied, the bucket is listed again.
+
+The copies are read twice. The first pass verifies them and derives the log's header, which a backup
+file begins with. The second writes the file, encrypted like the chain.
+
+An object that is corrupt is left out, and the plan is made again. An older base or an overlapping run may
+take its place, or the point may precede it. Otherwise the point is now in a gap, and is refused. If
+two objects contradict each other, all from there on are left out: a restore never chooses a history.
+"""
+
+import asyncio
+import shutil
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from mosaik._util.loops import run_in_thread, run_together
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
+from mosaik.admin.snapshots import run_blocking
+from mosaik.consensus import advance_metadata
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    NotRetained,
+    SnapshotUnavailable,
+    StorageMismatch,
+)
+from mosaik.primitives.encryption import keys_in_use
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import SnapshotMetadata
+from mosaik.storage.backup.continuous.bucket import (
+    Bucket,
+    Content,
+    ForkedBackup,
+    open_bucket,
+    run_header_of,
+)
+from mosaik.storage.backup.continuous.coverage import by_chain
+from mosaik.storage.backup.continuous.names import BackupObject
+from mosaik.storage.backup.continuous.plan import (
+    cut_after,
+    plan_path,
+    select_cluster,
+    select_groups,
+)
+from mosaik.storage.backup.continuous.run_format import RunHeader
+from mosaik.storage.backup.file import write_backup
+from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
+from mosaik.storage.backup.point import Point
+from mosaik.storage.snapshots.file import FileSnapshotStore
+from mosaik.storage.store.state import log_id_of
+
+_PARALLEL_DOWNLOADS: Final = 8
+
+
+class Selection(NamedTuple):
+    """What to fetch of a continuous backup.
+
+    Attributes:
+        point: The state that the files must hold. By default it is the newest.
+        groups: Prefixes of the groups' hex ids. Without any, all groups are fetched.
+        clusters: Prefixes of hex cluster ids, for the groups that have had several clusters.
+        is_single: Refuse to fetch several groups.
+        to_end: Also fetch what follows the point, since a restore keeps the revocations there.
+        from_oldest: Begin with the oldest base that leads to the newest state.
+    """
+
+    point: Point | None = None
+    groups: Sequence[str] = ()
+    clusters: Sequence[str] = ()
+    is_single: bool = False
+    to_end: bool = False
+    from_oldest: bool = False
+
+
+class Fetched(NamedTuple):
+    """One group's backup file, and the newest log time in its continuous backup, even after a gap."""
+
+    path: Path
+    end_ms: int
+
+
+def is_url(source: object) -> bool:
+    """Return True if a backup is named by a URL, and so is a continuous one."""
+    return isinstance(source, str) and "://" in source
+
+
+def fetch_backups(
+    url: str, directory: Path, selection: Selection, progress: ProgressTracker = no_progress
+) -> list[Fetched]:
+    """Write a backup file of each selected group into ``directory``, with the keys in use. Blocks."""
+
+    async def fetch() -> list[Fetched]:
+        bucket = open_bucket(url, keys_in_use().keys)
+        try:
+            objects = await bucket.list()
+            groups = select_groups(objects, selection.groups, bucket.url)
+            if len(groups) > 1 and selection.is_single:
+                raise ConfigError(
+                    f"{bucket.url} holds several groups: {', '.join(groups)}; select one with "
+                    "--group, or restore all to their ends or to a time with --all-groups"
+                )
+            chosen = [select_cluster(objects, group, selection.clusters) for group in groups]
+            return [await _Fetch(bucket, directory, selection, progress).run(it) for it in chosen]
+        finally:
+            await bucket.close()
+
+    return run_blocking(fetch)
+
+
+class _Unusable(Exception):
+    """The first pass has found that these objects cannot be used."""
+
+    def __init__(self, objects: Sequence[BackupObject], reason: str) -> None:
+        super().__init__(reason)
+        self.objects = objects
+
+
+class _Fetch:
+    """The fetching of one group."""
+
+    def __init__(
+        self, bucket: Bucket, directory: Path, selection: Selection, progress: ProgressTracker
+    ) -> None:
+        self._bucket, self._directory = bucket, directory
+        self._selection, self._progress = selection, progress
+        self._copies = Bucket(FileSnapshotStore(directory.absolute() / "objects"), bucket.keys)
+        self._copied: set[BackupObject] = set()
+
+    async def run(self, objects: list[BackupObject]) -> Fetched:
+        unusable: set[BackupObject] = set()
+        reasons: list[str] = []
+        while True:
+            newest = max(objects, key=lambda each: each.last)
+            usable = [each for each in objects if each not in unusable]
+            path = self._plan(usable, newest, reasons)
+            try:
+                await self._download(path)
+                summary = await self._summarize(path, usable)
+                break
+            except SnapshotUnavailable:
+                objects = await self._list_again(newest)
+                if not objects or {*path} - self._copied <= {*objects}:  # Nothing has vanished.
+                    raise
+            except _Unusable as found:
+                unusable.update(found.objects)
+                reasons.append(str(found))
+        for reason in reasons:
+            warn(f"{reason}. The point does not depend on that")
+        if self._selection.to_end and path[-1].last < newest.last:
+            await self._look_beyond_gap(summary, newest)
+        target = self._directory / f"{newest.chain.group}.backup"
+        await self._write(target, path, summary)
+        await run_in_thread(shutil.rmtree, self._directory / "objects")
+        return Fetched(target, newest.end_ms)
+
+    def _plan(
+        self, objects: list[BackupObject], newest: BackupObject, reasons: list[str]
+    ) -> list[BackupObject]:
+        point, key_ids = self._selection.point, {"", *(key.id for key in self._bucket.keys)}
+        try:
+            path = plan_path(objects, point, newest.end, key_ids)
+        except NotRetained as error:
+            if not reasons:
+                raise
+            message = f"{'; '.join(reasons)}. So {error}"
+            raise NotRetained(message, first=error.first, last=error.last) from error
+        self._bucket.keys_of(path[0].chain)  # A missing key fails before the download.
+        if self._selection.from_oldest:
+            chain = by_chain(objects)[path[0].chain]
+            return plan_path(chain.objects, chain.ranges[-1].first.index, newest.end, key_ids)
+        return path if point is None or self._selection.to_end else cut_after(path, point)
+
+    async def _list_again(self, member: BackupObject) -> list[BackupObject]:
+        objects = await self._bucket.list(member.chain.group)
+        return [each for each in objects if each.chain.cluster == member.chain.cluster]
+
+    async def _download(self, path: Sequence[BackupObject]) -> None:
+        missing = [each for each in path if each not in self._copied]
+        waiting = iter(missing)
+
+        async def work() -> None:
+            for each in waiting:
+                async with aclosing(self._bucket.watch.get(each.name)) as blocks:
+                    await self._copies.store.put(each.name, blocks)
+                self._copied.add(each)
+                advance(each.last - each.after)
+
+        total = sum(each.last - each.after for each in missing)
+        with self._progress("downloading", total) as advance:
+            workers = [work() for _ in range(_PARALLEL_DOWNLOADS)]
+            await run_together(workers, until=asyncio.FIRST_EXCEPTION)
+
+    async def _summarize(
+        self, path: Sequence[BackupObject], objects: Sequence[BackupObject]
+    ) -> "_Summary":
+        """Read the path, and compare it with the names of all other objects. May raise `_Unusable`."""
+        summary = _Summary()
+        ending_at: dict[int, list[BackupObject]] = {}
+        for each in objects:
+            ending_at.setdefault(each.last, []).append(each)
+
+        def fork_error(one: BackupObject, other: str) -> _Unusable:
+            return _Unusable(
+                [each for each in objects if each.last > one.after],
+                f"{one.name} contradicts {other}, so two copies of the cluster have shipped to this "
+                "URL. To restore a later point, move the objects of the wrong one elsewhere",
+            )
+
+        with self._progress("checking the objects", path[-1].last - path[0].after) as advance:
+            try:
+                async with aclosing(self._copies.read_path(path)) as contents:
+                    async for stored, content in contents:
+                        summary.add(content)
+                        if not isinstance(content, list):
+                            continue
+                        advance(len(content))
+                        for entry in content:
+                            for other in ending_at.get(entry.index, ()):
+                                if other.checksum != entry.checksum:
+                                    raise fork_error(other, stored.name)
+            except ForkedBackup as error:
+                raise fork_error(error.stored, "the object before it") from error
+            except CorruptEntry as error:
+                raise await self._find_corrupt(path) from error
+        return summary
+
+    async def _find_corrupt(self, path: Sequence[BackupObject]) -> _Unusable:
+        for each in path:
+            try:
+                await self._copies.verify(each)
+            except CorruptEntry as error:
+                return _Unusable([each], error.reason)
+        raise AssertionError("a path is corrupt only if one of its objects is")
+
+    async def _look_beyond_gap(self, summary: "_Summary", newest: BackupObject) -> None:
+        with suppress(CorruptEntry, SnapshotUnavailable, StorageMismatch):
+            summary.add(await self._bucket.read_header(newest))
+        warn(
+            f"the backup cannot be read on from index {summary.log.last_id.index} to its end at "
+            f"{newest.end}. Credentials that were revoked in between are valid again; revoke them anew"
+        )
+
+    async def _write(self, target: Path, path: Sequence[BackupObject], summary: "_Summary") -> None:
+        header = replace(summary.head, made_ms=path[-1].end_ms, url=self._bucket.url)
+
+        async def encode(advance: ProgressCallback) -> AsyncGenerator[bytes, None]:
+            encoder = BackupEncoder()
+            yield encoder.start(header)
+            yield b"".join(encoder.frames(summary.header(), ()))
+            async with aclosing(self._copies.read_path(path)) as contents:
+                async for stored, content in contents:
+                    if isinstance(content, list):
+                        advance(len(content))
+                        yield b"".join(encoder.piece_frames(content))
+                    elif isinstance(content, bytes) and stored == path[0]:
+                        yield b"".join(encoder.piece_frames(content))
+            yield encoder.finish()
+
+        keys = self._bucket.keys_of(path[0].chain)
+        with self._progress("assembling", path[-1].last - path[0].after) as advance:
+            async with aclosing(encrypt_backup(keys, encode(advance))) as pieces:
+                await write_backup(target, pieces)
+
+
+class _Summary:
+    """The headers of a path's base, continued by the rest of the path."""
+
+    head: BackupHeader
+    log: LogHeader
+
+    def __init__(self) -> None:
+        self._metadata: SnapshotMetadata | None = None
+        self._term_starts: list[tuple[int, int]] = []
+
+    def add(self, content: Content) -> None:
+        if self._metadata is None:
+            if isinstance(content, BackupHeader):
+                self.head = content
+            elif isinstance(content, LogHeader):
+                self.log = content
+                self._metadata = (
+                    content.snapshot.metadata if content.snapshot else SnapshotMetadata()
+                )
+        elif isinstance(content, list):
+            self._add_entries(self._metadata, content)
+        elif header := run_header_of(content):
+            self._add_header(header)
+
+    def _add_entries(self, metadata: SnapshotMetadata, entries: Sequence[Entry[Any]]) -> None:
+        starts = self._term_starts
+        for entry in entries:
+            metadata = advance_metadata(metadata, entry)
+            if not starts or starts[-1][1] != entry.term:
+                starts.append((entry.index, entry.term))
+        self._metadata = metadata
+        self.log = replace(self.log, last_id=log_id_of(entries[-1]))
+
+    def _add_header(self, header: RunHeader) -> None:
+        state = self.log.hard_state
+        self.log = replace(
+            self.log,
+            hard_state=replace(state, log_format=max(state.log_format, header.log_format)),
+            key_floor=max(self.log.key_floor, header.key_floor),
+        )
+
+    def header(self) -> LogHeader:
+        """Return the header of the whole log."""
+        metadata, state = self._metadata or SnapshotMetadata(), self.log.hard_state
+        state = replace(
+            state,
+            term=max(state.term, self.log.last_id.term),
+            configs=tuple(index for index, _ in metadata.configs),
+            bootstrapped=metadata.bootstrapped,
+            first_command=metadata.first_command,
+            abandon=metadata.abandon,
+        )
+        return replace(self.log, hard_state=state, term_starts=tuple(self._term_starts))

@@ -1,0 +1,231 @@
+"""``mosaik drill``: prove a backup by starting the machine from it, out of reach of production.
+
+Theory of operation
+-------------------
+The drill's node is built from a list of what it may take from the configuration: the machines, their
+parameters and the keys. So a setting that names an address, a store or a backup never reaches it, and
+neither does one that is added later. Its transport is a hub in memory, to which nothing else is connected.
+
+It runs in safe mode, so no timer fires, no task starts and no migration runs. That leaves the code that
+replays the log. A `Machine` replays rows. Another `StateMachine` may write to files of its own, and would
+even erase them in ``reset``, so the operator has to name the one to use.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final, cast
+
+import click
+from msgspec.structs import replace
+
+from mosaik.admin.restore import restore_store
+from mosaik.admin.restore_plan import plan_restore
+from mosaik.cli.config import load_config, load_group, run_setup
+from mosaik.cli.local_classes import search_working_directory
+from mosaik.cli.options import cluster_option, config_option, encryption_option, json_option
+from mosaik.cli.output import print_admin_warnings, print_json, progress_bar
+from mosaik.config import Config, NetworkSection, SnapshotsSection, StorageSection
+from mosaik.errors import ConfigError, GroupError
+from mosaik.groups import Group
+from mosaik.groups.config import GroupConfig
+from mosaik.machines import StateMachine
+from mosaik.network import Network
+from mosaik.primitives.encryption import keys_in_use
+from mosaik.storage.backup.point import Moment, Point, format_time, parse_point
+from mosaik.transport.memory import MemoryHub
+
+_STORE: Final = "sqlite"
+#: Seconds without progress after which the group counts as unable to start.
+_STALL_TIMEOUT: Final = 120.0
+#: The methods through which a machine could change files of its own during a drill.
+_WRITERS: Final = ("apply", "apply_batch", "reset", "restore", "last_applied")
+
+
+@click.command()
+@click.argument("source", metavar="[URL|FILE]", required=False)
+@click.option("--until", metavar="INDEX|TIME", help="Restore this point instead of the newest.")
+@cluster_option
+@click.option("--group", metavar="NAME", help="Only this configured group.  [default: all]")
+@click.option(
+    "--machine",
+    metavar="MODULE:NAME",
+    help="Create the machine with this. A StateMachine of your own needs it, and must not use "
+    "production's files.",
+)
+@config_option
+@encryption_option
+@json_option
+def drill(
+    source: str | None,
+    until: str | None,
+    clusters: tuple[str, ...],
+    group: str | None,
+    machine: str | None,
+    config_file: str | None,
+    as_json: bool,
+) -> None:
+    """Prove a backup: restore it into a temporary directory, and start the machine.
+
+    The default is the continuous backup at [backup] url. For each configured group, the command prints
+    the point that it has reached and the time that this took. It exits with status 1 if a group fails.
+
+    It is safe on a production host. It only reads the backup, opens no port and no configured store, and
+    runs no timer, task or migration. TMPDIR needs room for the restored data.
+    """
+    point = None if until is None else parse_point(until)
+    config = load_config(config_file, {})
+    source = source or config.backup.url
+    if source is None:
+        raise ConfigError("there is no backup to drill; name a URL or a file, or set [backup] url")
+    names = [group] if group else config.group_names
+    if len(names) > 1 and (machine or isinstance(point, int)):
+        raise ConfigError("--machine and an index apply to one group; select it with --group")
+    print_admin_warnings()
+    run_setup(config)
+    results: list[dict[str, object]] = []
+    for name in names:
+        started = time.monotonic()
+        with TemporaryDirectory(prefix="mosaik-drill-") as directory, _without_node_logs():
+            isolated = _isolate(config.for_group(name), Path(directory), machine)
+            identity, instance = _load(isolated, config.for_group(name).group.machine, machine)
+            cluster, reached = _restore(source, isolated, identity, point, clusters)
+            asyncio.run(_start(isolated, identity, instance))
+        seconds = time.monotonic() - started
+        results.append(
+            {
+                "name": name,
+                "group": identity.group_id.hex(),
+                "cluster_id": cluster.hex(),
+                "index": reached.index,
+                "time": format_time(reached.time),
+                "seconds": round(seconds, 3),
+            }
+        )
+        if not as_json:
+            click.echo(f"group {name}: restored {reached} and started, in {seconds:.1f} s")
+    if as_json:
+        print_json({"groups": results})
+
+
+def _isolate(config: Config, directory: Path, machine: str | None) -> Config:
+    """Return the settings of the drill's node. Whatever is not named here keeps its default."""
+    return Config(
+        network=NetworkSection(
+            name=config.network.name,
+            data_dir=str(directory),
+            allow_group_access=config.network.allow_group_access,
+        ),
+        storage=StorageSection(
+            url=_STORE, rows=config.storage.rows, row_memory=config.storage.row_memory
+        ),
+        snapshots=SnapshotsSection(enabled=False),
+        group=replace(config.group, machine=machine or config.group.machine),
+        consensus=replace(config.consensus, safe_mode=True, leadership=None),
+    )
+
+
+def _load(
+    config: Config, configured: str | None, named: str | None
+) -> tuple[GroupConfig, StateMachine[Any, Any, Any]]:
+    """Return the group's parameters and its machine, unless that could change production's files."""
+    if config.group.machine is not None:
+        search_working_directory()
+        module, _, attribute = config.group.machine.partition(":")
+        factory: object = None
+        with suppress(Exception):  # `load_group` explains a name that cannot be imported.
+            factory = getattr(import_module(module), attribute)
+        # A class is judged first, because even its constructor may open the files.
+        if isinstance(factory, type) and issubclass(factory, StateMachine):
+            _require_harmless(cast("type", factory), configured, named)
+    identity, machine = load_group(config)
+    _require_harmless(type(machine), configured, named)
+    return identity, machine
+
+
+def _require_harmless(machine: type[Any], configured: str | None, named: str | None) -> None:
+    own = [name for name in _WRITERS if not getattr(machine, name).__module__.startswith("mosaik.")]
+    if "last_applied" in own and named in (None, configured):
+        raise ConfigError(
+            f"{machine.__name__} keeps its state in files of its own, which a drill would overwrite; "
+            "pass --machine with a function that creates it in another location"
+        )
+    if own and named is None:
+        raise ConfigError(
+            f"a drill runs {machine.__name__}.{own[0]}(), and cannot know whether that writes to "
+            f"production's files. If the state is only in memory, pass --machine {configured}; "
+            "otherwise name a function that creates the machine in another location"
+        )
+
+
+def _restore(
+    source: str, config: Config, group: GroupConfig, until: Point | None, clusters: tuple[str, ...]
+) -> tuple[bytes, Moment]:
+    """Restore one group into the node's directory. Return the backup's cluster id, and the point."""
+    with plan_restore(
+        [source],
+        new_cluster=True,
+        until=until,
+        groups=[group.group_id.hex()],
+        clusters=clusters,
+        to_end=False,
+        progress=progress_bar,
+    ) as plan:
+        (log,) = [each for each in plan.contents.logs if each.identity.group == group.group_id]
+        restore_store(
+            plan.files,
+            plan.contents._replace(logs=(log,)),
+            _STORE,
+            data_dir=Path(config.network.data_dir or ""),
+            new_clusters=plan.new_clusters,
+            rewinds=plan.rewinds,
+            allow_group_access=config.network.allow_group_access,
+            progress=progress_bar,
+        )
+    return log.hard_state.cluster_id, plan.points[log.identity.group]
+
+
+async def _start(config: Config, group: GroupConfig, machine: StateMachine[Any, Any, Any]) -> None:
+    """Run the group until it has applied its whole log."""
+    key = next(iter(keys_in_use().keys), None)
+    async with (
+        Network(config=config, transport=MemoryHub().bind, encryption_key=key) as network,
+        network.groups().with_key(group.key).with_state_machine(machine).join() as running,
+    ):
+        await _wait_until_online(running)
+
+
+async def _wait_until_online(group: Group[Any, Any, Any]) -> None:
+    loop = asyncio.get_running_loop()
+    applied, progressed_at = 0, loop.time()
+    with progress_bar("starting", None) as advance:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await group.when().online()
+                    return
+            report = await group.inspect()
+            if report.restoring or report.applied > applied:
+                advance(report.applied - applied)
+                applied, progressed_at = report.applied, loop.time()
+            elif loop.time() - progressed_at > _STALL_TIMEOUT:
+                problems = "; ".join(each.message for each in report.problems)
+                raise GroupError(f"the restored group does not start: {problems}")
+
+
+@contextmanager
+def _without_node_logs() -> Generator[None]:
+    """Keep the warnings of the drill's node, such as of held tasks, from production's logs and from cron."""
+    logger, handler = logging.getLogger("mosaik"), logging.NullHandler()
+    propagates, logger.propagate = logger.propagate, False
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.propagate = propagates
