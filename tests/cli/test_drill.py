@@ -1,0 +1,198 @@
+"""``mosaik drill`` starts the machine from a backup, and touches nothing else that is configured."""
+
+import asyncio
+import json
+import socket
+import tempfile
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+import time_machine
+from msgspec.structs import replace
+
+from mosaik import EncryptionKey, GroupKey, Machine, Network, TaskRun, command, task
+from mosaik.cli import drill, main
+from mosaik.machines import ApplyContext, Counter
+from mosaik.primitives.hard_state import LogId
+from tests.planting import Bug, bug, edits, replaces
+
+pytestmark = pytest.mark.real_time
+
+#: What the application's code has done outside its machine.
+effects: list[str] = []
+
+
+@task
+async def mail(run: TaskRun) -> None:
+    effects.append(f"task {run.id}")
+
+
+class Shop(Machine, name="shop", tasks=[mail]):
+    orders: int = 0
+
+    @command
+    def order(self) -> None:
+        self.orders += 1
+        self.schedule(Shop.remind(), after=3600)
+        mail.using(after=3600).enqueue()
+
+    @command
+    def remind(self) -> None:
+        effects.append("timer")
+
+
+class Own(Counter):
+    def apply(self, command: Any, context: ApplyContext) -> int:
+        return super().apply(command, context)
+
+
+class WithFiles(Counter):
+    def __init__(self, path: str = "production") -> None:
+        super().__init__()
+        effects.append(path)
+
+    def last_applied(self) -> LogId | None:
+        return None
+
+
+def elsewhere() -> WithFiles:
+    return WithFiles("elsewhere")
+
+
+CONFIG = """
+[network]
+name = "shop"
+data_dir = "node"
+[storage]
+url = "lmdb"
+encryption_key_file = "encryption.key"
+[snapshots]
+url = "{directory}/snapshots"
+[group]
+key_file = "group.key"
+machine = "{module}:{machine}"
+[consensus]
+bootstrap_expect = 1
+bootstrap_delay = 0.01
+[backup]
+url = "{directory}/bucket"
+"""
+
+
+@pytest.fixture(autouse=True)
+def _in_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
+    GroupKey.generate().write_file("group.key")
+    EncryptionKey.generate().write_file("encryption.key")
+
+
+def run_production(machine: str, request: Any) -> int:
+    """Execute one command, back it up to the bucket and to a file, and return its index."""
+    names = {"directory": Path.cwd().as_uri(), "module": __name__, "machine": machine}
+    Path("mosaik.toml").write_text(CONFIG.format(**names))
+
+    async def run() -> int:
+        async with Network.from_config("mosaik.toml") as network, network.join() as group:
+            await group.when().online()
+            index = int(await group.execute(request))
+            await group.backup("app.backup")
+            return index
+
+    index = asyncio.run(run())
+    effects.clear()
+    return index
+
+
+def files() -> dict[Path, bytes | None]:
+    return {path: path.read_bytes() if path.is_file() else None for path in Path().rglob("*")}
+
+
+def test_drill_reports_the_point_and_has_no_effect(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    index = run_production("Shop", Shop.order())
+    before, wait = files(), drill._wait_until_online
+
+    async def wait_for_overdue_work(group: Any) -> None:
+        await wait(group)
+        await asyncio.sleep(0.3)
+
+    def bind(*_: object) -> None:
+        effects.append("socket")
+
+    monkeypatch.setattr(drill, "_wait_until_online", wait_for_overdue_work)
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    with time_machine.travel(datetime.now(UTC) + timedelta(hours=2)):
+        assert main(["drill", "--json", "--until", str(index)]) == 0
+    output = capsys.readouterr()
+    assert (effects, output.err) == ([], "")
+    assert files() == before
+    assert json.loads(output.out)["groups"][0]["index"] == index
+
+
+def _keep_backup(config: Any, directory: Path, machine: str | None) -> Any:
+    return replace(_isolate(config, directory, machine), backup=config.backup)
+
+
+_isolate = drill._isolate
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "planted",
+    [
+        bug("timers fire", edits(drill._isolate, "safe_mode=True", "safe_mode=False")),
+        bug("the node listens", edits(drill._start, "transport=MemoryHub().bind, ", "")),
+        bug("the node ships", replaces(drill._isolate, _keep_backup)),
+    ],
+    ids=lambda each: each.name,
+)
+def test_drill_that_reaches_production_is_caught(
+    planted: Bug, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    planted.plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        test_drill_reports_the_point_and_has_no_effect(capsys, monkeypatch)
+
+
+@pytest.mark.slow
+def test_drill_fails_for_a_corrupt_file_and_for_other_parameters(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    index = run_production("Counter", Counter.Increment(1))
+    assert main(["drill", "app.backup"]) == 0
+    assert capsys.readouterr().out.startswith(f"group default: restored index {index} (")
+    Path("app.backup").write_bytes(Path("app.backup").read_bytes()[:-1])
+    assert main(["drill", "app.backup"]) == 1
+    assert "corrupt" in capsys.readouterr().err
+    monkeypatch.setenv("MOSAIK_CONSENSUS__ELECTION_TIMEOUT", "7")
+    assert main(["drill"]) == 1
+    assert "no group" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_drill_fails_if_the_machine_cannot_replay_the_log(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_production("Own", Counter.Increment(1))
+    monkeypatch.setattr(Own, "apply", lambda *_: 1 // 0)
+    assert main(["drill", "--machine", f"{__name__}:Own"]) == 1
+    assert "ZeroDivisionError" in capsys.readouterr().err
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(("machine", "safe"), [("WithFiles", "elsewhere"), ("Own", "Own")])
+def test_state_machine_of_the_application_runs_only_if_it_is_named(
+    capsys: pytest.CaptureFixture[str], machine: str, safe: str
+) -> None:
+    run_production(machine, Counter.Increment(1))
+    assert main(["drill"]) == 1
+    assert "--machine" in capsys.readouterr().err
+    if machine != safe:
+        assert main(["drill", "--machine", f"{__name__}:{machine}"]) == 1
+    assert main(["drill", "--machine", f"{__name__}:{safe}"]) == 0
+    assert "production" not in effects
