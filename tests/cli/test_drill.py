@@ -35,7 +35,7 @@ class Shop(Machine, name="shop", tasks=[mail]):
     @command
     def order(self) -> None:
         self.orders += 1
-        self.schedule(Shop.remind(), after=3600)
+        self.schedule(Shop.remind(), after=3600, key="reminder")
         mail.using(after=3600).enqueue()
 
     @command

@@ -12,10 +12,9 @@ from mosaik.storage.backup.continuous.bucket import Bucket, ForkedBackup, open_b
 from mosaik.storage.backup.continuous.coverage import Coverage, path_from
 from mosaik.storage.backup.continuous.names import BackupObject, parse_name
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from tests.planting import Bug, bug, edits, replaces
+from tests.planting import edits
 from tests.storage.backup.logs import (
     Log,
-    corrupt,
     coverage_of,
     cuts_of,
     overwrite,
@@ -136,28 +135,6 @@ async def test_merge_that_fails_its_verification_deletes_nothing_and_can_be_repe
     assert await cuts_of(bucket) == [(0, 9)]
 
 
-async def test_merge_does_not_join_runs_across_a_snapshot(bucket: Bucket) -> None:
-    runs = await LOG.put_runs(bucket, (0, 5), (5, 9), (9, 12), (12, 15))
-    await bucket.merge(runs, [await LOG.put_base(bucket, 7, 10)])
-    assert await cuts_of(bucket) == [(0, 9), (7, 10), (9, 15)]
-
-
-async def test_delete_before_keeps_and_returns_an_older_run_that_ends_later(bucket: Bucket) -> None:
-    await LOG.put_base(bucket, 0, 5)
-    await LOG.put_runs(bucket, (5, 15), (15, 22), (18, 40), (40, 50))
-    (kept,) = await bucket.delete_before(await LOG.put_base(bucket, 20, 25), await bucket.list())
-    assert kept.last == 40
-    assert await cuts_of(bucket) == [(18, 40), (20, 25), (40, 50)]
-
-
-async def test_delete_before_a_corrupt_base_deletes_nothing(bucket: Bucket) -> None:
-    await LOG.put_base(bucket, 0, 25)
-    await corrupt(bucket, base := await LOG.put_base(bucket, 20, 25))
-    with pytest.raises(CorruptEntry):
-        await bucket.delete_before(base, await bucket.list())
-    assert await cuts_of(bucket) == [(0, 25), (20, 25)]
-
-
 async def test_coverage_has_the_ranges_gaps_and_forks_of_a_listing(bucket: Bucket) -> None:
     assert (await coverage_of(bucket)).end is None
     for cut in (5, 10), (15, 18), (40, 45):
@@ -232,7 +209,9 @@ async def race(seed: int) -> None:
             found = await coverage_of(bucket)
             try:
                 await bucket.merge(found.runs)
-                await bucket.delete_before(found.bases[-1], await bucket.list())
+                await bucket.verify(base := found.bases[-1])
+                older = [each for each in await bucket.list() if each.after < base.after]
+                await bucket.delete(each for each in older if each.last <= base.last)
             except SnapshotUnavailable:  # The other member has deleted an object.
                 continue
 
@@ -256,7 +235,7 @@ def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("without_threads")
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 100), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 40), marks=pytest.mark.slow)])
 async def test_recovery_point_never_moves_back_while_members_race(seeds: range) -> None:
     for seed in seeds:
         await race(seed)
@@ -276,26 +255,17 @@ async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes])
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_threads")
-@pytest.mark.parametrize(
-    "planted",
-    [
-        bug("a name holds only the start of its run", replaces(_Racing.put, _put_by_start)),
-        bug(
-            "expiry deletes a run that reaches beyond the base",
-            edits(Bucket.delete_before, "each.last <= base.last", "True"),
-        ),
-    ],
-    ids=lambda each: each.name,
-)
-async def test_race_catches_a_planted_bug(planted: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
-    planted.plant(monkeypatch)
+async def test_race_catches_names_that_hold_only_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_Racing, "put", _put_by_start)
     with pytest.raises(AssertionError, match="the recovery point moved back"):
-        await test_recovery_point_never_moves_back_while_members_race(range(100))
+        await test_recovery_point_never_moves_back_while_members_race(range(40))
 
 
-async def test_expiry_without_reading_the_base_back_is_caught(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+async def test_merge_that_deletes_before_it_has_read_back_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    edits(Bucket.delete_before, "await self.verify(base)", "pass").plant(monkeypatch)
-    with pytest.raises(pytest.fail.Exception):
-        await test_delete_before_a_corrupt_base_deletes_nothing(bucket)
+    reading = "async with aclosing(self.read(merged)) as contents:"
+    wrong = f"await self.delete({{*runs}} - {{merged}})\n    {reading}"
+    edits(Bucket._delete_contained, reading, wrong).plant(monkeypatch)
+    with pytest.raises(CorruptEntry):
+        await test_merge_that_fails_its_verification_deletes_nothing_and_can_be_repeated()

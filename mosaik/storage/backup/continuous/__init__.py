@@ -14,7 +14,7 @@ an object's name holds its chain, and the index, checksum and log time of *both*
 * Objects may overlap. A reader skips the entries that it has. The checksum of the next entry covers
   all earlier ones, which shows that the overlap was equal.
 
-Nothing is deleted until the object that replaces it has been read back (`bucket`). A run is replaced only
+Nothing is deleted until the object that replaces it has been read back. A run is replaced only
 by a longer run or by a base, and a base only by one with a later snapshot. This order has no cycle, so two
 members that tidy up at once never delete each other's replacements. That is why no run is ever shortened.
 """

@@ -148,32 +148,16 @@ class Bucket:
 
     # -- replacing and deleting --------------------------------------------------------------------
 
-    async def merge(
-        self, runs: Iterable[BackupObject], bases: Iterable[BackupObject] = ()
-    ) -> builtins.list[BackupObject]:
+    async def merge(self, runs: Iterable[BackupObject]) -> builtins.list[BackupObject]:
         """Replace each contiguous stretch of a chain's runs by one run, and return the runs that remain.
 
         Each run is deleted only after its replacement has been read back. A single run is only verified.
-        A new stretch begins after the snapshot of each of ``bases``, so that the older one can expire.
         """
         remaining: builtins.list[BackupObject] = []
-        for stretch in stretches(runs, bases):
+        for stretch in stretches(runs):
             merged = await self._rewrite(_sources(stretch)) if len(stretch) > 1 else stretch[0]
             remaining += [merged, *await self._delete_contained(merged, stretch)]
         return remaining
-
-    async def delete_before(
-        self, base: BackupObject, objects: Iterable[BackupObject]
-    ) -> builtins.list[BackupObject]:
-        """Read ``base`` back, and then delete the objects of its chain that begin before its snapshot.
-
-        Returns those that had to stay, because they end after ``base``. A later base replaces them.
-        """
-        older = [each for each in objects if each.chain == base.chain and each.after < base.after]
-        if replaced := [each for each in older if each.last <= base.last]:
-            await self.verify(base)
-            await self.delete(replaced)
-        return sorted({*older} - {*replaced})
 
     async def delete(self, objects: Iterable[BackupObject]) -> None:
         """Delete objects. Bases go first, so that an interruption leaves no gap after one."""

@@ -1,6 +1,5 @@
 """What can be restored from a chain, judged by the names of its objects alone. No I/O."""
 
-from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
@@ -35,19 +34,15 @@ def path_from(first: BackupObject, objects: Sequence[BackupObject]) -> list[Back
         path.append(best)
 
 
-def stretches(
-    runs: Iterable[BackupObject], bases: Iterable[BackupObject] = ()
-) -> list[list[BackupObject]]:
-    """Sort runs into contiguous groups. None has runs that begin on both sides of a base's snapshot."""
-    snapshots = sorted(each.after for each in bases)
+def stretches(runs: Iterable[BackupObject]) -> list[list[BackupObject]]:
+    """Sort runs into groups that have no gap."""
     groups: list[list[BackupObject]] = []
-    for _, between in groupby(sorted({*runs}), lambda run: bisect_right(snapshots, run.after)):
-        end = -1
-        for run in between:
-            if run.after > end:
-                groups.append([])
-            groups[-1].append(run)
-            end = max(end, run.last)
+    end = -1
+    for run in sorted({*runs}):
+        if run.after > end:
+            groups.append([])
+        groups[-1].append(run)
+        end = max(end, run.last)
     return groups
 
 
