@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import busy, encryption, indexes, machines, many_groups, monitoring, snapshots
+from bench import backup, busy, encryption, indexes, machines, many_groups, monitoring, snapshots
 from bench.applications import bank
 from bench.applications import compare as applications
 from bench.applications.systems import SYSTEMS, add_commit
@@ -244,6 +244,11 @@ def _encryption(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
+def _backup(options: argparse.Namespace) -> Report:
+    measured = backup.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
+    return Report.of_tables(run_async(measured))
+
+
 def _busy(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(busy.run(options.stores[-1], runs=options.runs)))
 
@@ -292,6 +297,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "tasks": _tasks,
     "flood": _flood,
     "encryption": _encryption,
+    "backup": _backup,
 }
 #: The parts that run by default. `records` compares commits, so it needs a clone.
 PUBLISHED = [name for name in PARTS if name != "records"]

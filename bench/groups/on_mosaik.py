@@ -26,6 +26,7 @@ class Mosaik:
         *,
         monitoring: bool = False,
         encrypted: bool = False,
+        backup: Mapping[str, float] | None = None,
         wrapper: Sequence[str] = (),
     ) -> None:
         self.name = f"mosaik {mosaik.__version__}, {storage}"
@@ -34,6 +35,7 @@ class Mosaik:
         self._storage = storage
         self._monitoring = monitoring
         self._encrypted = encrypted
+        self._backup = backup
         self._wrapper = wrapper
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
@@ -59,6 +61,10 @@ class Mosaik:
             )
             for node in self.cluster:
                 node.settings["storage"]["encryption_key_file"] = str(key)
+        if self._backup is not None:
+            url = self.cluster.directory.with_name("backup").as_uri()
+            for node in self.cluster:
+                node.settings["backup"] = {"url": url, **self._backup}
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):
             node.settings["network"].update(_network_settings(route, self.addresses))
