@@ -15,6 +15,7 @@ import pytest
 from pydantic import BaseModel
 
 from mosaik import ConfigError, DuplicateKey, IndexOf, Machine, Table, command
+from mosaik.errors import VersionNotInForce
 from mosaik.machines.machine.indexes import declaration
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.testing import MachineHarness
@@ -283,6 +284,8 @@ def test_row_that_stops_such_a_build_can_be_repaired_by_a_command() -> None:
     code = release(BY_CENTS)
     with pytest.raises(TypeError, match=r"cannot hold orders\['a'\]"):
         harness.restart(code)
+    with pytest.raises(VersionNotInForce, match="is being built"):
+        harness.query(code.read("self.by"))
     harness.execute(code.run("self.orders['a'].cents = 7"))
     harness.upgrade()
     assert harness.machine.by == {(7, "a"): "a"}
