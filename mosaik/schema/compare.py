@@ -25,12 +25,13 @@ from msgspec.structs import asdict
 from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
 from mosaik.schema.calls.tree import Layout, Pairs, Part, Record, Tree, Trees
-from mosaik.schema.conversions import converted_places, convertible
+from mosaik.schema.conversions import converted_places, convertible, is_dict, is_table
 from mosaik.schema.equality import equality_changes, item_classes, key_classes
 from mosaik.schema.history import History
 from mosaik.schema.model import (
     NAMED,
     NO_ROLE,
+    Alternative,
     Attribute,
     Class,
     ClassKind,
@@ -70,6 +71,7 @@ class Kind(Enum):
     NARROWED = auto()
     CONVERTED = auto()
     RETYPED = auto()
+    NO_UNION = auto()
     CLASS_REPLACED = auto()
     ENUM_VALUES = auto()
     KIND_CHANGED = auto()
@@ -241,7 +243,8 @@ class _Comparison:
             plain = "a plain attribute"
             yield Change(kind, subject, str(old.index or plain), str(new.index or plain))
         elif old.index is None:  # The types of an index follow from those of its source.
-            yield from self._type(self._prefix + (new.label or name), old.type, new.type)
+            path = self._prefix + (new.label or name)
+            yield from self._type(path, old.type, new.type, field_roles=Role.STORED)
         if new.options is not None and old.options != new.options:
             before, after = old.options.maxlen if old.options else None, new.options.maxlen
             may_drop = after is not None and (before is None or after < before)
@@ -255,7 +258,16 @@ class _Comparison:
             is_early = new.retired_by <= self._version
             yield Change(Kind.RETIRED_TOO_EARLY if is_early else Kind.RETIRED, subject)
 
-    def _type(self, path: str, old: Type, new: Type, roles: Role = Role.STORED) -> Iterator[Change]:
+    def _type(
+        self,
+        path: str,
+        old: Type,
+        new: Type,
+        roles: Role = Role.STORED,
+        *,
+        field_roles: Role = NO_ROLE,
+    ) -> Iterator[Change]:
+        """`field_roles` are all those of a field or an attribute that another one could replace."""
         roles = Role.STORED if Role.STORED in roles else NAMED
         for place, before, after in converted_places(old, new, path) if old != new else ():
             subject = f"the type of {place}"
@@ -275,12 +287,23 @@ class _Comparison:
                 gone = sorted(set(map(tag_of, lost)) - {"", *self._new.tags_with(roles)})
                 if gone and fresh:
                     yield Change(Kind.CLASS_REPLACED, subject, gone[0], spell(gained))
+                elif field_roles and (Role.SENT in field_roles or self._has_no_union(lost, gained)):
+                    yield Change(Kind.NO_UNION, subject, spell(lost), spell(gained))
                 else:
                     yield Change(Kind.RETYPED, subject, spell(lost), spell(gained))
             elif lost:
                 yield Change(Kind.REMOVED, f"{spell(lost)} in {subject}")
             elif gained:
                 yield Change(Kind.WIDENED, subject, new=spell(gained))
+
+    def _has_no_union(self, lost: list[Alternative], gained: list[Alternative]) -> bool:
+        """An index or a backfill takes no union of containers, and a key none of two enums."""
+        sides = (self._old, lost), (self._new, gained)
+        has_enums = all(
+            any(schema.classes[tag].members for tag in filter(None, map(tag_of, side)))
+            for schema, side in sides
+        )
+        return has_enums or any(is_dict(each) or is_table(each) for each in lost)
 
     def _is_new(self, tag: str, roles: Role) -> bool:
         cls = self._new.classes.get(tag)
@@ -328,7 +351,7 @@ class _Comparison:
         yield from self._fields(tag, old, new, roles)
 
     def _fields(self, tag: str, old: Class, new: Class, roles: Role) -> Iterator[Change]:
-        is_dict = new.kind is ClassKind.TYPED_DICT
+        is_typed_dict = new.kind is ClassKind.TYPED_DICT
         added = [name for name, it in new.fields.items() if not (name in old.fields or it.retired)]
         for name, before in old.fields.items():
             subject = f"field {self._old.label(tag, name)}"
@@ -336,15 +359,19 @@ class _Comparison:
                 yield from self._field(subject, name, before, after)
                 if after.retired and tag in item_classes(self._old) & item_classes(self._live):
                     yield Change(Kind.RETIRED_IN_SET, subject)
-                yield from self._type(self._new.label(tag, name), before.type, after.type, roles)
-            elif is_dict:
+                path, own = (
+                    self._new.label(tag, name),
+                    NO_ROLE if is_typed_dict else self._old.roles[tag],
+                )
+                yield from self._type(path, before.type, after.type, roles, field_roles=own)
+            elif is_typed_dict:
                 kind = Kind.REMOVED if before.is_optional else Kind.REQUIRED_KEY_REMOVED
                 yield Change(Kind.KEY_REPLACED if added else kind, subject, name)
             else:
                 yield Change(Kind.UNMARKED, subject, name, _retiring_line(name, before))
         for name in added:
             subject, after = f"field {self._new.label(tag, name)}", new.fields[name]
-            if is_dict:
+            if is_typed_dict:
                 kind = Kind.ADDED if after.is_optional else Kind.REQUIRED_KEY_ADDED
                 yield Change(kind, subject, new=name)
                 continue

@@ -25,6 +25,9 @@ _CONVERT: Final = "convert the values in migrate(), with version={next} on the m
 _NEW_CLASS: Final = (
     f"Restore it. Or add a class with another name, declare a union of both, and {_CONVERT}"
 )
+_OTHER_FIELD: Final = (
+    "Restore it. Add one with another name and a constant default, mark the old one with Retired()"
+)
 _NEW_KEYS: Final = (
     "Restore it. Or add a class and an attribute with other names, copy the entries in migrate(), with "
     "version={next} on the machine, and mark the old attribute with Retired()"
@@ -95,6 +98,12 @@ _RULES: Final = {
         Verdict.NEEDS_MARK,
         f"{_CHANGED}, but the stored values keep their type",
         f"Declare `{{old}} | {{new}}`, and {_CONVERT}. The next release can drop `{{old}}`",
+    ),
+    Kind.NO_UNION: _Rule(
+        Verdict.NEEDS_MARK,
+        f"{_CHANGED}, but the stored values keep their type",
+        f"{_OTHER_FIELD}, and move any index or backfill to the new one. Copy the values in migrate(), "
+        "with version={next} on the machine",
     ),
     Kind.CLASS_REPLACED: _Rule(
         Verdict.NEEDS_MARK,
@@ -190,6 +199,11 @@ _RULES_OF_RETURNED: Final = {
         Verdict.NEEDS_MARK,
         f"{_CHANGED}, but earlier {_RETURNED} keep their type, and older clients expect it",
         "Declare `{old} | {new}`. The next release can drop `{old}`",
+    ),
+    Kind.NO_UNION: _Rule(
+        Verdict.NEEDS_MARK,
+        f"{_CHANGED}, but earlier {_RETURNED} keep their type, and older clients expect it",
+        _OTHER_FIELD,
     ),
     Kind.CLASS_REPLACED: _RULES[Kind.CLASS_REPLACED]._replace(
         text="{subject} has lost the class {old} and gained {new}, but earlier "
@@ -331,6 +345,19 @@ _NO_DEFAULT_OF_SENT: Final = _Rule(
     "{subject} is new, and has no default or one that varies",
     "Give it a constant default, as in `{new}: TYPE | None = None`. {instead}",
 )
+#: The remedies for these need a union or an optional key, which calls refuse.
+_NEEDING_A_COPY: Final = (
+    Kind.RETYPED,
+    Kind.KEY_REPLACED,
+    Kind.REQUIRED_KEY_ADDED,
+    Kind.REQUIRED_KEY_REMOVED,
+    Kind.ENUM_VALUES,
+    Kind.KIND_CHANGED,
+)
+_COPY: Final = (
+    "Calls take this class too, so first give them unchanged copies of their classes. In a union, a copy "
+    "needs the name of the original as its __tag__"
+)
 _OF_LOG: Final = Role.STORED | Role.SENT | Role.RETURNED
 
 
@@ -350,6 +377,8 @@ def judge(change: Change, version: int, default_flaw: Callable[[str, str], str])
     words = {**change._asdict(), "old": flaw or change.old, "version": version, "next": version + 1}
     words["instead"] = _new_call(change.call, version)
     text, advice = rule.text.format_map(words), rule.advice.format_map(words)
+    if change.is_sent and change.kind in _NEEDING_A_COPY and rule.verdict is Verdict.NEEDS_MARK:
+        advice = f"{advice}. {_COPY}"
     return SchemaChange(rule.verdict, text, advice, rule.ends_rollback, change.subject)
 
 

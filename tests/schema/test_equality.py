@@ -84,6 +84,14 @@ def test_key_may_become_another_kind_of_record_or_gain_a_field(other: str) -> No
     restart(DATACLASS, other, PLACES["dict"])
 
 
+def test_row_is_not_rewritten_by_a_read_after_aliases_have_changed_their_order() -> None:
+    place = attribute("it: dict[int, list[Key]] = {}")
+    harness: Harness = MachineHarness(with_key("class Key(Enum):\n    A = 1\n    B = 1\n", place))
+    run(harness, "self.it[1] = [Key.A]")
+    harness.restart(with_key("class Key(Enum):\n    B = 1\n    A = 1\n", place))
+    assert read(harness, "self.it[1] == [Key.A]") == "True"
+
+
 def test_base_of_an_enum_is_refused_only_beside_other_keys() -> None:
     plain, text = (f"class Key({base}):\n    A = 'a'\n" for base in ("Enum", "str, Enum"))
     restart(plain, text, attribute("it: list[set[Key | None]] = []"))

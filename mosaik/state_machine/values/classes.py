@@ -349,8 +349,10 @@ class Classes:
             return False
         if layout.shape.ordered(layout.names) != layout.names:
             return False
-        if issubclass(cls, Enum) and layout.names[0] not in cls.__members__:
-            return False
+        if issubclass(cls, Enum):  # An alias is written under the first name of its value.
+            member = cls.__members__.get(layout.names[0])
+            if member is None or member.name != layout.names[0]:
+                return False
         return encoded == self.header(cls, layout.names)
 
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:

@@ -75,15 +75,6 @@ def test_corrected_container_of_a_pending_attribute_takes_effect() -> None:
     assert read(harness, "[*self.it]") == "[1, 2]"
 
 
-def test_dict_takes_keys_that_need_one_row_once_it_is_copied() -> None:
-    harness = started("self.it['a'] = 1", attribute("it: dict[str, int] = {}"))
-    deploy(harness, attribute("it: dict[str | datetime, int] = {}"))
-    with pytest.raises(TypeError, match="its own copy"):
-        run(harness, "self.it[datetime.min] = 2")
-    run(harness, "self.it = self.it.copy()")
-    run(harness, "self.it[datetime.min] = 2")
-
-
 def test_model_in_a_command_is_told_to_keep_its_extra_fields() -> None:
     harness = started("pass", MODEL, PUT_ORDER)
     with pytest.raises(ConfigError, match="Keep extra='allow'"):

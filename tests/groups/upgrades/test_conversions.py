@@ -1,5 +1,6 @@
 """`str` becomes a `StrEnum`, and `dict` a `Table`, in one release and without `migrate`."""
 
+from datetime import datetime
 from typing import Any, Final
 
 import pytest
@@ -186,6 +187,18 @@ def test_dict_within_one_row_becomes_a_table(of: str, contents: str) -> None:
     assert "Table({" in pending
     assert shown(harness) == pending
     assert read(harness, f"self.it == {contents}") == "True"
+
+
+@pytest.mark.parametrize(
+    ("of", "key"), [("dict[{}, int] = {{}}", "{}: 0"), ("set[{}] = set()", "{}")]
+)
+def test_widened_keys_can_be_stored_although_they_need_one_row(of: str, key: str) -> None:
+    old, new = (release(attribute(f"it: {of.format(it)}")) for it in ("int", "int | datetime"))
+    harness: Harness = MachineHarness(old)
+    run(harness, f"self.it = {{{key.format(1)}}}")
+    harness.restart(new)
+    run(harness, f"self.it |= {{{key.format('datetime.min')}}}")
+    assert set(harness.machine.it) == {1, datetime.min}  # noqa: DTZ901
 
 
 def check_backfill() -> None:

@@ -113,6 +113,18 @@ class Attribute:
         cls = self._stored_as
         return value if cls is None or type(value) is cls else cls(value)
 
+    @property
+    def has_keys_without_places(self) -> bool:
+        """Whether it may be a dict or set that is one row because of the type of its keys."""
+        members = map(bare_type, union_members(bare_type(self.of)))
+        classes = ((class_in(it), it) for it in members if get_args(it))
+        return any(
+            isinstance(cls, type)
+            and issubclass(cls, Mapping | Set)
+            and _class_with_rows(of) is None
+            for cls, of in classes
+        )
+
     def has_rows(self, cls: type) -> bool:
         """Return True if a container of this class is stored with a row per element."""
         return issubclass(cls, self._split)

@@ -9,6 +9,7 @@ together. It changes how values are stored, and never a value:
 2. Retired attributes and fields are deleted.
 3. A dict or deque gets the options that its attribute now declares.
 4. A text or a dict is converted where its type has become a `StrEnum` or a `Table`, also before `migrate`.
+5. A dict or set becomes one row if its keys have been widened to a type that needs that.
 
 If a stored value is wider than the next schema, it raises `RowDoesNotFit`, and nothing takes effect.
 
@@ -43,6 +44,7 @@ from mosaik.machines.machine.rows.collection import Cell, Row, join_key, split_k
 from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, SORTED, VALUE, Change, Rows
 from mosaik.machines.machine.sweeps.planning import end_index_sweeps
 from mosaik.machines.machine.views.access import Access
+from mosaik.machines.machine.views.view import real
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.schema.conversions import converted_attributes, new_tables
 from mosaik.state_machine.values.table import Table
@@ -107,6 +109,10 @@ class Transition:
         for name in sorted(new_tables(old.stored, new.stored) & self._rows.heads.keys()):
             if readable.find_in_rows(name, self._rows, self._check) is None:
                 self._sort(name)
+        for name in sorted(self._rows.collections.keys() & new.stored.attributes.keys()):
+            before, after = (it.stored.attributes.get(name) for it in (old, new))
+            if before and after and before.type != after.type:
+                self._join(name, readable)
         return names
 
     def _converted(
@@ -143,6 +149,17 @@ class Transition:
         indexes = self._workspace.indexes.items()
         others = {each: it for each, it in indexes if it.definition.source != name}
         self._add(changes + end_index_sweeps(self._rows, others))
+
+    def _join(self, name: str, readable: Difference) -> None:
+        """Store a dict or set as one row if it may now have keys that have no place."""
+        attribute = self._state.attributes[name]
+        if not attribute.has_keys_without_places:
+            return
+        if readable.find_in_rows(name, self._rows, self._check) is None:
+            with closing(Transaction(self._workspace, self._access())) as transaction:
+                transaction.set(name, real(transaction.get(name)))
+                changes = transaction.changes()
+            self._add(changes)
 
     def retire(self, workspace: Workspace, version: int) -> None:
         """Delete what a version retires, before the migration to a later one. It wrote with `workspace`."""
