@@ -30,7 +30,6 @@ from mosaik.groups.clients.wire import (
     KEY_NOT_YET_KNOWN,
     PROTOCOL,
     Hello,
-    Member,
     Refusal,
     RefusalCause,
     Replies,
@@ -104,9 +103,9 @@ class Credentials(NamedTuple):
 class MemberUnavailable(DialError):
     """A member is full or shutting down. It has named other members to try."""
 
-    def __init__(self, message: str, members: Sequence[Member]) -> None:
+    def __init__(self, message: str, refusal: Refusal) -> None:
         super().__init__(message)
-        self.members = members
+        self.status = refusal
 
 
 class MemberStarting(DialError):
@@ -382,7 +381,7 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
         )
     if refusal.cause is not RefusalCause.UNAVAILABLE:
         return PermissionDenied(message, refusal.cause.name.lower())
-    return MemberUnavailable(message, refusal.members)
+    return MemberUnavailable(message, refusal)
 
 
 def _check_member(

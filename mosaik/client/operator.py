@@ -8,6 +8,9 @@ for the whole group.
 
 A key may belong to several groups, and a node need not run them all. The operator remembers every group
 that matches its choice, and refuses to continue once there are two.
+
+It stays with one cluster of the group, as a client does; see `own_cluster`. The first address, which in a
+member's file is that host's own, gets a moment to answer alone, so that the choice is not left to a race.
 """
 
 from __future__ import annotations
@@ -23,13 +26,14 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
 from mosaik.admin.rewind import RewindReport
 from mosaik.client.connection import authenticate
 from mosaik.client.parent_node import load_client_config
-from mosaik.client.search import MemberSearch, most_specific
+from mosaik.client.search import MemberSearch, describe_conflict, most_specific
 from mosaik.client.settings import (
     check_addresses,
     make_credentials,
@@ -102,11 +106,11 @@ class _Contact(NamedTuple):
 
     link: Link
     address: str
-    group: HostedGroup
+    status: HostedGroup
 
     @property
     def is_leader(self) -> bool:
-        return self.group.leader == self.link.remote
+        return self.status.leader == self.link.remote
 
 
 class Operator:
@@ -155,8 +159,14 @@ class Operator:
         self._credentials = make_credentials(name, key, None, identity, tickets, validators)
         addresses = check_addresses(bootstrap, is_tcp=transport is None, mdns=mdns)
         self._search = MemberSearch(
-            self._connect, addresses, 0, self._credentials.network if mdns else None
+            self._connect,
+            addresses,
+            0,
+            self._credentials.network if mdns else None,
+            head_start=_GRACE,
         )
+        #: The `describe_conflict` of the latest search.
+        self._conflict = ""
         self._prefix = group.hex() if isinstance(group, bytes) else group.lower()
         self._groups: dict[Digest, HostedGroup] = {}
         self._timeout = seconds("timeout", timeout, least=0.001)
@@ -217,7 +227,7 @@ class Operator:
         contact = await self._find(member)
         blocks = verify_stream(self._read_blocks(contact), f"from {contact.address}")
         try:
-            contact.link.send(_encode(contact, operations.TakeBackup(history)))
+            contact.link.send(self._encode(contact, operations.TakeBackup(history)))
             async with aclosing(blocks):
                 path = await run_in_thread(backup_path, target, contact.link.remote)
                 size = await write_backup(path, blocks, on_progress)
@@ -518,7 +528,7 @@ class Operator:
         needs_leader = isinstance(operation, operations.TransferLeader)
         while True:
             contact = await self._find(member, needs_leader=needs_leader)
-            leader = contact.group.leader
+            leader = contact.status.leader
             if needs_leader and not contact.is_leader and leader is not None:
                 contact.link.close()
                 if loop.time() >= deadline:
@@ -526,7 +536,9 @@ class Operator:
             else:
                 try:
                     return await self._ask(contact, operation, result)
-                except Offline:  # The member has not made the change, so it cannot be made twice.
+                except Offline as error:  # The member has not made the change, so a retry is safe.
+                    if loop.time() >= deadline and self._conflict:
+                        raise Offline(f"{error}{self._conflict}", error.commands) from None
                     if loop.time() >= deadline:
                         raise
             await asyncio.sleep(_RETRY_DELAY)  # Poll, because no link is kept open.
@@ -534,7 +546,7 @@ class Operator:
     async def _ask(self, contact: _Contact, operation: operations.Operation, result: type[T]) -> T:
         """Send a request, wait for its result, and close the link."""
         try:
-            contact.link.send(_encode(contact, operation))
+            contact.link.send(self._encode(contact, operation))
             reply = await self._receive(contact, is_change=not operation.is_read)
         finally:
             contact.link.close()
@@ -544,6 +556,10 @@ class Operator:
             raise CodecError(
                 f"cannot decode the answer of {contact.address}: {error}; use its version of mosaik"
             ) from error
+
+    def _encode(self, contact: _Contact, operation: operations.Operation) -> bytes:
+        cluster = contact.status.cluster or self._search.cluster.id
+        return request_codec.encode(OperatorRequest(contact.status.id, operation, cluster))
 
     async def _read_blocks(self, contact: _Contact) -> AsyncGenerator[bytes, None]:
         while (reply := await self._receive(contact, is_change=False)).kind is ReplyKind.BLOCK:
@@ -577,39 +593,60 @@ class Operator:
 
         With ``needs_leader``, every address gets its full time before another member will do.
         """
-        among = [member] if isinstance(member, str) and ":" in member else None
-        peer = None if member is None or among else await self.resolve(member)
+        if isinstance(member, str) and ":" in member:
+            return await self._dial(member)
+        peer = None if member is None else await self.resolve(member)
         answered: list[_Contact] = []
         errors: list[MosaikError] = []
         grace_over = asyncio.Event()
 
         def is_wanted(contact: _Contact) -> bool:
             answered.append(contact)
-            if member is not None:
-                return peer in (None, contact.link.remote)
+            if peer is not None:
+                return peer == contact.link.remote
             if not needs_leader:
                 asyncio.get_running_loop().call_later(_GRACE, grace_over.set)
             return contact.is_leader
 
-        found = await self._search.find(is_wanted, errors.append, among=among, stop=grace_over)
-        if len(self._groups) > 1:
-            for contact in answered:
-                contact.link.close()
-            raise ConfigError(
-                f"several groups have this key: {_list_groups(self._groups.values())}; select one "
-                "with --group ID (group= in Python)"
-            )
+        found = await self._search.find(is_wanted, errors.append, stop=grace_over)
+        self._conflict = describe_conflict(errors)
+        self._require_one_group(found)
         if found is not None:
             return found
+        # The operator may have followed a new cluster since the first answers.
+        answered = [each for each in answered if self._search.cluster.accepts(each.status.cluster)]
         if not answered:
             raise most_specific(errors)
         if peer is not None:
             raise _unreachable(f"the member {peer.short}")
-        best = max(answered, key=lambda each: (bool(each.group.leader), len(each.group.members)))
+        best = max(answered, key=lambda each: (bool(each.status.leader), len(each.status.members)))
         found = await self._search.find(
             lambda each: each.link.remote == best.link.remote, errors.append, among=[best.address]
         )
-        return found or await self._connect(best.address, set())
+        found = found or await self._search.find(
+            lambda _: True, errors.append, among=[best.address]
+        )
+        if found is None:
+            raise most_specific(errors)
+        return found
+
+    async def _dial(self, address: str) -> _Contact:
+        """Connect to the address that the caller names for one call, whichever cluster it belongs to."""
+        errors: list[MosaikError] = []
+        found = await MemberSearch(self._connect, [address], 0).find(lambda _: True, errors.append)
+        self._require_one_group(found)
+        if found is None:
+            raise most_specific(errors)
+        return found
+
+    def _require_one_group(self, found: _Contact | None) -> None:
+        if len(self._groups) > 1:
+            if found is not None:
+                found.link.close()
+            raise ConfigError(
+                f"several groups have this key: {_list_groups(self._groups.values())}; select one "
+                "with --group ID (group= in Python)"
+            )
 
     async def _connect(self, address: str, met: set[PeerId]) -> _Contact:
         if self._is_closed:
@@ -625,7 +662,8 @@ class Operator:
         except MosaikError:
             link.close()
             raise
-        self._search.learn(group.members)
+        if len(self._groups) > 1:  # No request follows, and their cluster ids must not be compared.
+            group = replace(group, cluster=self._search.cluster.id or group.cluster)
         return _Contact(link, address, group)
 
     def _select(self, address: str, greeting: Greeting) -> HostedGroup:
@@ -654,10 +692,6 @@ class Operator:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-def _encode(contact: _Contact, operation: operations.Operation) -> bytes:
-    return request_codec.encode(OperatorRequest(contact.group.id, operation))
 
 
 def _list_groups(groups: Iterable[HostedGroup]) -> str:

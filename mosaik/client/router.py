@@ -34,7 +34,7 @@ from typing import Final
 from mosaik._util.pacing import Backoff
 from mosaik.client.connection import Connection, Credentials, connect, patience_with
 from mosaik.client.dispatcher import Dispatcher
-from mosaik.client.search import MemberSearch, addresses_of, most_specific
+from mosaik.client.search import MemberSearch, addresses_of, describe_conflict, most_specific
 from mosaik.errors import (
     DialCause,
     DialError,
@@ -108,6 +108,8 @@ class Router:
             current = self._dispatcher.connection
             if current is None:
                 await self._reconnect()
+            elif not self._search.cluster.accepts(current.status.cluster):
+                self._leave(current, "the client follows a new cluster")
             elif current.status.draining:
                 await self._improve(current)
             elif current.is_leader and not current.status.problem:
@@ -170,11 +172,16 @@ class Router:
         def is_better(other: Connection) -> bool:
             if current.link.closed or current.status.draining:
                 return True
+            if not search.cluster.accepts(status.cluster):
+                return True
             return not other.status.problem and (other.is_leader or bool(current.status.problem))
 
         stop = None if status.draining else self._changed
         on_error, avoid = partial(self._on_dial_error, []), [current.link.remote]
-        found = await search.find(is_better, on_error, among=addresses, avoid=avoid, stop=stop)
+        browse = status.is_lost or not status.cluster  # Such a member names no useful address.
+        found = await search.find(
+            is_better, on_error, among=addresses, avoid=avoid, stop=stop, browse=browse
+        )
         if found is None:
             await self._back_off(_MAX_URGENT_DELAY if status.problem else _MAX_DELAY)
             return
@@ -184,16 +191,20 @@ class Router:
         except asyncio.CancelledError:
             found.link.close(CloseReason.SUCCESS, "the client was closed")
             raise
-        current.link.close(CloseReason.SUCCESS, "the client moved to another member")
-        self._dispatcher.detach("the client moved to another member", is_unknown=True)
+        self._leave(current, "the client moved to another member")
         self._use(found)
+
+    def _leave(self, current: Connection, reason: str) -> None:
+        current.link.close(CloseReason.SUCCESS, reason)
+        self._dispatcher.detach(reason, is_unknown=True)
 
     def _use(self, connection: Connection) -> None:
         dispatcher = self._dispatcher
 
         def on_replies(replies: Replies) -> None:
             if replies.status is not None:
-                self._search.learn(replies.status.members)
+                self._search.learn(replies.status)
+                dispatcher.conflict = ""
                 self._backoff.reset()
                 self._changed.set()
             dispatcher.on_replies(replies)
@@ -209,7 +220,6 @@ class Router:
                 )
 
         log.debug("connected to %s", connection.address)
-        self._search.learn(connection.status.members)
         self._backoff.reset()
         self._connected_at, self._refused_at = asyncio.get_running_loop().time(), math.inf
         connection.start(on_replies, on_close, dispatcher.is_waiting)
@@ -217,6 +227,8 @@ class Router:
 
     def _on_dial_error(self, errors: list[MosaikError], error: MosaikError) -> None:
         errors.append(error)
+        if conflict := describe_conflict([error]):
+            self._dispatcher.conflict = conflict
         if self._dispatcher.connection is None:
             self._dispatcher.dial_error = most_specific(errors)
 

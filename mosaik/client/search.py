@@ -10,6 +10,8 @@ the next one is not dialled. Otherwise each client of a rush would shake hands w
 
 An address may be a DNS name or a load balancer, and stand for many nodes. If the node that answers
 is of no use, the address is therefore dialled again, without the nodes that were met there.
+
+A search returns no member of another cluster, and learns no address from one; see `own_cluster`.
 """
 
 from __future__ import annotations
@@ -18,12 +20,22 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, takewhile
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from mosaik._util.pacing import jittered, run_staggered
 from mosaik.client.connection import MemberStarting, MemberUnavailable
-from mosaik.errors import DialCause, DialError, MosaikError, NetworkError
+from mosaik.client.own_cluster import Affiliation, OldClusterAnswers, OwnCluster
+from mosaik.errors import (
+    DialCause,
+    DialError,
+    GroupMismatch,
+    InvalidTicket,
+    MosaikError,
+    NetworkError,
+    PermissionDenied,
+)
 from mosaik.groups.clients.wire import Member
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import CloseReason, Link
@@ -39,12 +51,14 @@ _BUSY_FACTOR: Final = 4
 _MAX_BUSY: Final = 4.0
 
 
-class _HasLink(Protocol):
+class _Contact(Protocol):
     @property
     def link(self) -> Link: ...
+    @property
+    def status(self) -> Affiliation: ...
 
 
-C = TypeVar("C", bound=_HasLink)
+C = TypeVar("C", bound=_Contact)
 
 
 class MemberSearch(Generic[C]):
@@ -55,6 +69,10 @@ class MemberSearch(Generic[C]):
         stagger: Seconds after which the next address is dialled although the last has not answered.
         mdns: The network whose nodes are looked up by mDNS after the known addresses, or None.
         patience: Returns the seconds for which an address is still worth waiting for after ``stagger``.
+        head_start: The least ``stagger`` after the first address, until the client has a cluster.
+
+    Attributes:
+        cluster: The cluster whose members are returned.
     """
 
     def __init__(
@@ -64,21 +82,30 @@ class MemberSearch(Generic[C]):
         stagger: float,
         mdns: Digest | None = None,
         patience: Callable[[str], float] = lambda _: 0.0,
+        head_start: float = 0.0,
     ) -> None:
+        self.cluster: Final = OwnCluster(bootstrap, self._find_any)
+        self._head_start = head_start
         self._patience = patience
         self._mdns = mdns
         self._connect = connect
         self._bootstrap = list(bootstrap)
         self._stagger = stagger
+        #: The addresses that members have named, and those members' cluster.
         self._learned: list[str] = []
+        self._learned_from = b""
         #: The addresses that the latest search still waits for, in the order of its dials.
         self._unanswered: list[str] = []
         self._rush_ends = 0.0
         self._busy_until = 0.0
 
-    def learn(self, members: Iterable[Member]) -> None:
+    def learn(self, status: Affiliation) -> None:
         """Add addresses. The older ones stay, because a member that is cut off lists only itself."""
-        newest_first = dict.fromkeys((*addresses_of(members), *self._learned))
+        if not status.cluster or status.cluster != self.cluster.id:
+            return
+        if status.cluster != self._learned_from:
+            self._learned, self._learned_from = [], status.cluster
+        newest_first = dict.fromkeys((*addresses_of(status.members), *self._learned))
         self._learned = list(newest_first)[:_MAX_ADDRESSES]
 
     def demote(self, address: str) -> None:
@@ -123,15 +150,17 @@ class MemberSearch(Generic[C]):
         among: Sequence[str] | None = None,
         avoid: Sequence[PeerId] = (),
         stop: asyncio.Event | None = None,
+        browse: bool = False,
     ) -> C | None:
         """Return the first accepted connection, or None. The other connections are closed.
 
-        ``among`` replaces the known addresses, and the members in ``avoid`` are skipped.
+        ``among`` replaces the known addresses, and also mDNS unless ``browse`` is set. The members in
+        ``avoid`` are skipped.
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
         dialled: set[str] = set()
         unanswered = self._unanswered = list[str]()
-        networks = [self._mdns] if self._mdns and among is None else []
+        networks = [self._mdns] if self._mdns and (among is None or browse) else []
         redials: list[asyncio.Task[None]] = []
 
         def offer(connection: C) -> bool:
@@ -141,29 +170,43 @@ class MemberSearch(Generic[C]):
                 connection.link.close(CloseReason.SUCCESS, "the client uses another member")
             return found.done()
 
-        async def attempt(address: str) -> None:
+        async def attempt(address: str, *, is_from_mdns: bool = False) -> None:
+            connect = partial(self._connect_own, is_from_mdns=is_from_mdns)
+            visit = partial(self._visit, address, connect, avoid, offer)
             unanswered.append(address)
-            await self._visit(address, set(avoid), offer, on_error)
+            await visit(on_error)
             unanswered.remove(address)
-            redials.append(asyncio.create_task(redial(address)))
+            redials.append(asyncio.create_task(redial(visit)))
 
-        async def redial(address: str) -> None:
+        async def redial(visit: Callable[[Callable[[MosaikError], None]], Awaitable[None]]) -> None:
             while True:
                 await asyncio.sleep(jittered(_REDIAL_DELAY))
-                await self._visit(address, set(avoid), offer, lambda _: None)
+                await visit(lambda _: None)
 
         def next_attempt() -> Coroutine[Any, Any, None] | None:
             for address in self.addresses() if among is None else among:
                 if address not in dialled:
                     dialled.add(address)
                     return attempt(address)
-            return _browse(networks.pop(), attempt, on_error) if networks else None
+            if not networks:
+                return None
+            return _browse(networks.pop(), partial(attempt, is_from_mdns=True), on_error)
 
-        stopped = asyncio.create_task((stop or asyncio.Event()).wait())
+        def stagger() -> float:
+            is_first = len(dialled) == 1 and not self.cluster.id
+            return max(self._stagger, self._rush(), self._head_start if is_first else 0.0)
+
+        async def wait_for_stop() -> None:
+            await (stop or asyncio.Event()).wait()
+            await (
+                self.cluster.decided()
+            )  # Silent addresses make that slower than an operator's stop.
+
+        stopped = asyncio.create_task(wait_for_stop())
         try:
             await run_staggered(
                 next_attempt,
-                lambda: max(self._stagger, self._rush()),
+                stagger,
                 found,
                 stopped,
                 extension=lambda: max(map(self._patience, unanswered), default=0.0),
@@ -179,26 +222,73 @@ class MemberSearch(Generic[C]):
             found.cancel()
         return None if found.cancelled() else found.result()
 
+    async def _find_any(self, is_wanted: Callable[[Affiliation], bool]) -> str | None:
+        """Dial all known addresses at once, and return one with a wanted member of any cluster, or None.
+
+        A member that refuses the client's ticket, credential or machine counts, since its cluster is unknown.
+        """
+        found: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+
+        async def attempt(address: str) -> None:
+            def offer(connection: C) -> bool:
+                connection.link.close(CloseReason.SUCCESS, "the client only asked for the cluster")
+                if is_wanted(connection.status) and not found.done():
+                    found.set_result(address)
+                return found.done()
+
+            def on_error(error: MosaikError) -> None:
+                if isinstance(error, MemberUnavailable):
+                    counts = is_wanted(error.status)
+                else:
+                    counts = isinstance(error, PermissionDenied | InvalidTicket | GroupMismatch)
+                if counts and not found.done():
+                    found.set_result(address)
+
+            await self._visit(address, self._connect, (), offer, on_error)
+
+        attempts = [partial(attempt, address) for address in self.addresses()]
+        if self._mdns and self.cluster.id:
+            attempts.append(partial(_browse, self._mdns, attempt, lambda _: None))
+        await run_staggered(lambda: attempts.pop(0)() if attempts else None, lambda: 0.0, found)
+        return found.result() if found.done() else None
+
     async def _visit(
         self,
         address: str,
-        met: set[PeerId],
+        connect: Callable[[str, set[PeerId]], Awaitable[C]],
+        avoid: Sequence[PeerId],
         offer: Callable[[C], bool],
         on_error: Callable[[MosaikError], None],
     ) -> None:
         """Offer the members at an address, until ``offer`` returns True or no new node answers."""
+        met = set(avoid)
         for dials in range(_MAX_ADDRESSES):
             before = len(met)
             try:
-                if offer(await self._timed_connect(address, met)):
+                if offer(await connect(address, met)):
                     return
             except MosaikError as error:
-                if isinstance(error, MemberUnavailable):
-                    self.learn(error.members)
                 if len(met) > before or not dials:
                     on_error(error)
             if len(met) == before or address in self._learned:
                 return
+
+    async def _connect_own(self, address: str, met: set[PeerId], *, is_from_mdns: bool) -> C:
+        """Connect to a member of the client's cluster, or of one that it may follow."""
+        admit = partial(self.cluster.admit, address, is_from_mdns=is_from_mdns)
+        try:
+            connection = await self._timed_connect(address, met)
+        except MemberUnavailable as error:
+            await admit(error.status.cluster)
+            self.learn(error.status)
+            raise
+        try:
+            await admit(connection.status.cluster)
+        except BaseException:  # includes cancellation
+            connection.link.close(CloseReason.SUCCESS, "the client uses another cluster")
+            raise
+        self.learn(connection.status)
+        return connection
 
     async def _timed_connect(self, address: str, met: set[PeerId]) -> C:
         now = asyncio.get_running_loop().time
@@ -239,6 +329,11 @@ async def _browse(
 def addresses_of(members: Iterable[Member]) -> list[str]:
     """Return all addresses of these members."""
     return [address for member in members for address in member.addresses]
+
+
+def describe_conflict(errors: Iterable[MosaikError]) -> str:
+    """Return a sentence to append, which names the member that keeps the client from a new cluster; or ""."""
+    return next((f". {each}" for each in errors if isinstance(each, OldClusterAnswers)), "")
 
 
 def most_specific(errors: Sequence[MosaikError]) -> MosaikError:

@@ -113,7 +113,8 @@ def test_stale_addresses_do_not_delay_a_bootstrap_address_that_comes_back() -> N
         stale = {f"stale:{n}": listening[address_of(others[0].peer_id)] for n in range(64)}
         listening |= stale
         assert process.client._running is not None
-        process.client._running[2]._search.learn([Member(PeerId.random(), tuple(stale))])
+        search = process.client._running[2]._search
+        search.learn(Mock(cluster=search.cluster.id, members=[Member(PeerId.random(), (*stale,))]))
         node.crash()
         task = process.start(add)
         cluster.run_for(2)
@@ -167,7 +168,7 @@ def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger
     async def connect(address: str, _: set[PeerId]) -> Any:
         dialled_at.setdefault(address, asyncio.get_running_loop().time())
         await asyncio.sleep(3 if address == "silent" else 1)
-        return Mock()
+        return Mock(status=Mock(cluster=b""))
 
     async def find(_: AnyClient) -> None:
         search = MemberSearch(connect, ["slow"], stagger)
@@ -193,7 +194,7 @@ def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
         dialled.append(address)
         is_silent = address == "first" and dialled.count(address) > answers
         await asyncio.sleep(600 if is_silent else duration)
-        return Mock(), Mock(election_timeout=1.0), 0.0
+        return Mock(), Mock(election_timeout=1.0, status=Mock(cluster=b"")), 0.0
 
     async def rush(_: AnyClient) -> None:
         dispatchers = [Mock(connection=None) for _ in range(48)]

@@ -24,6 +24,7 @@ from mosaik.errors import CodecError, InvalidTicket, LinkClosed, PermissionDenie
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET
 from mosaik.groups.clients.admission import Pass, identify, report_denial
+from mosaik.groups.clients.affiliation import read_affiliation
 from mosaik.groups.clients.operator_protocol import (
     OPERATOR_PROTOCOL,
     Greeting,
@@ -185,7 +186,7 @@ class ClientAcceptor:
             return Refusal(proof, RefusalCause.TICKET, NO_TICKET)
         if len(self._operators) >= _MAX_OPERATORS:
             reason = f"it serves at most {_MAX_OPERATORS} operators at once"
-            return Refusal(proof, RefusalCause.UNAVAILABLE, reason)
+            return _unavailable(groups[0], proof, reason)
         hosted = tuple(
             summarize(authorized[id]) if id in authorized else HostedGroup(id)
             for id in (each.config.group_id for each in groups)
@@ -224,7 +225,7 @@ class ClientAcceptor:
         service = self._service(family[0])
         status, limit = service.publish_status(), self._limit_reached()
         if limit or status.draining:
-            return Refusal(proof, RefusalCause.UNAVAILABLE, limit or status.problem, status.members)
+            return _unavailable(family[0], proof, limit or status.problem)
         service.admit(link, hello, proved, entry, min(expires, proved.expires))
         return None
 
@@ -259,6 +260,11 @@ class ClientAcceptor:
 
 def _family(running: RunningGroup) -> tuple[bytes, str]:
     return running.config.key.lineage, running.config.components["machine"]
+
+
+def _unavailable(running: RunningGroup, proof: bytes, reason: str) -> Refusal:
+    affiliation = read_affiliation(running, with_absent=True)
+    return Refusal(proof, RefusalCause.UNAVAILABLE, reason, *affiliation)
 
 
 def _deny(running: RunningGroup, proof: bytes, denial: PermissionDenied) -> Refusal:

@@ -28,6 +28,7 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.digest import short
 from mosaik.errors import (
     AdminDisabled,
     CodecError,
@@ -39,6 +40,7 @@ from mosaik.errors import (
     QueryOffline,
 )
 from mosaik.groups.clients.admission import Pass, report_denial
+from mosaik.groups.clients.affiliation import read_affiliation
 from mosaik.groups.clients.operations import (
     ForCredentials,
     GetStatus,
@@ -71,7 +73,7 @@ class HostedGroup(msgspec.Struct, frozen=True, array_like=True):
     Attributes:
         machine: The class name of its state machine.
         is_authorized: False if it refuses the operator's tickets. The other fields are then empty.
-        members: The members that this one is bonded with.
+        members, cluster, is_lost: As in `MemberStatus`, without the voters that are not bonded.
     """
 
     id: Digest
@@ -79,6 +81,8 @@ class HostedGroup(msgspec.Struct, frozen=True, array_like=True):
     is_authorized: bool = False
     leader: PeerId | None = None
     members: tuple[Member, ...] = ()
+    cluster: Annotated[bytes, Meta(max_length=64)] = b""
+    is_lost: bool = False
 
 
 class Greeting(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -90,10 +94,11 @@ class Greeting(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class OperatorRequest(msgspec.Struct, frozen=True, array_like=True):
-    """An operation, and the id of the group that it is for."""
+    """An operation, and the ids of the group and of the cluster that it is for. Empty means any cluster."""
 
     group: Digest
     operation: Operation
+    cluster: Annotated[bytes, Meta(max_length=64)] = b""
 
 
 class ReplyKind(IntEnum):
@@ -118,12 +123,15 @@ reply_codec: Final[Codec[OperatorReply]] = PlainCodec(OperatorReply, limit=MAX_F
 
 def summarize(running: RunningGroup) -> HostedGroup:
     """Describe a group to an operator that it has authorized."""
+    members, cluster, is_lost = read_affiliation(running)
     return HostedGroup(
         running.config.group_id,
         machine=type(running.machine).__name__,
         is_authorized=True,
         leader=running.state.leader.value,
-        members=tuple(Member(bond.remote, bond.peer().entry.addresses) for bond in running.bonds),
+        members=members,
+        cluster=cluster,
+        is_lost=is_lost,
     )
 
 
@@ -143,9 +151,7 @@ async def serve_operator(
             link.close(CloseReason.NOT_ALLOWED, "the operator has no access to this group")
             return
         running = authorized[request.group]
-        work = asyncio.create_task(
-            _answer(link, proved, running, request.operation, backups, allow_admin)
-        )
+        work = asyncio.create_task(_answer(link, proved, running, request, backups, allow_admin))
         try:
             while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
                 if link.closed:
@@ -197,15 +203,27 @@ async def _authorize(proved: Pass, running: RunningGroup, operation: Operation) 
         raise Offline("the operator's key or credential is no longer valid")
 
 
+def _require_cluster(running: RunningGroup, request: OperatorRequest) -> None:
+    """Raise `Offline` unless this node is in the operator's cluster. It might join another one."""
+    is_member = request.cluster in (b"", running.state.log_cluster.value)
+    if not is_member and not isinstance(request.operation, GetStatus):
+        raise Offline(
+            f"the node {running.node.peer.short} is not a member of cluster {short(request.cluster)}; "
+            "check that the members are running"
+        )
+
+
 async def _answer(
     link: Link,
     proved: Pass,
     running: RunningGroup,
-    operation: Operation,
+    request: OperatorRequest,
     backups: asyncio.Semaphore,
     allow_admin: bool,
 ) -> OperatorReply:
+    operation = request.operation
     try:
+        _require_cluster(running, request)
         await _authorize(proved, running, operation)
         if not (allow_admin or isinstance(operation, GetStatus | Revoke)):
             raise AdminDisabled(

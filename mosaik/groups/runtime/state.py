@@ -59,6 +59,8 @@ class GroupState:
     Attributes:
         cluster: The id of the last bootstrapped cluster that this node has belonged to, or empty.
         position_waits: The waits for a position in that cluster's log, as an ordered set.
+        log_cluster: The id of the cluster whose log this node holds now, or empty. Unlike ``cluster``, it
+            is known after a restart without a quorum.
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
@@ -72,6 +74,7 @@ class GroupState:
     def __init__(self) -> None:
         self.cluster: Watch[bytes] = Watch(b"")
         self.position_waits: WeakKeyDictionary[Pending[Any], None] = WeakKeyDictionary()
+        self.log_cluster: Watch[bytes] = Watch(b"")
         self.leader: Watch[PeerId | None] = Watch(None)
         self.online: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
@@ -150,6 +153,7 @@ class StatePublisher:
         state.term, state.write_blocker = view.term, write_blocker
         if view.bootstrapped:
             state.cluster.set(view.cluster_id)
+        state.log_cluster.set(view.cluster_id if view.last_index > 1 else b"")  # 1 is a proposal.
         self._record_role(view)
         self.on_progress(view)
         state.voter.set(view.is_voter)
