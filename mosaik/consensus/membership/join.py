@@ -86,9 +86,10 @@ def _choose_cluster(core: Core) -> None:
     clusters = _visible_clusters(core)
     if not clusters:
         return
-    with_commands = sorted(each for each, has_commands in clusters.items() if has_commands)
+    with_commands = {each for each, has_commands in clusters.items() if has_commands}
+    with_commands |= _rivals_of(core, with_commands)
     if len(with_commands) > 1:
-        merge.report_unjoinable(core, with_commands)
+        merge.report_unjoinable(core, sorted(with_commands))
         return
     state = core.join
     state.failed_since = {each: at for each, at in state.failed_since.items() if each in clusters}
@@ -101,6 +102,15 @@ def _choose_cluster(core: Core) -> None:
         state.failed_since = {}
         skipped.clear()
     _bind(core, min(clusters.keys() - skipped, key=lambda each: (not clusters[each], each)))
+
+
+def _rivals_of(core: Core, clusters: set[bytes]) -> set[bytes]:
+    """Return the other clusters with commands that the members of these clusters see.
+
+    Without them, a new node would join a restored copy whenever its bond with the copy forms first.
+    """
+    statuses = (peer.status for peer in core.peers.values() if peer.cluster_id in clusters)
+    return {status.rival for status in statuses if status is not None and status.rival}
 
 
 def _has_failed_for_long(core: Core, cluster_id: bytes) -> bool:

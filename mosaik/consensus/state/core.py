@@ -318,7 +318,20 @@ class Core:
             departed=tuple(sorted(self.departures.departed)),
             untrusted=bool(self.sync_failure.remedy),
             zone=self.parameters.zone,
+            rival=self._rival(),
         )
+
+    def _rival(self) -> bytes | None:
+        for peer in self.peers.values():
+            status = peer.status
+            if (
+                status
+                and status.has_commands
+                and not status.lost
+                and peer.cluster_id != self.cluster_id
+            ):
+                return peer.cluster_id or None
+        return None
 
     def _phase(self) -> Phase:
         if self.is_uninitialized:

@@ -7,6 +7,7 @@ from mosaik.consensus.membership import (
     join,
 )
 from mosaik.consensus.messages import AppendEntries, Envelope, Phase, Status, Target
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, status
 from tests.consensus.rules.rule import rule
@@ -51,6 +52,20 @@ def cluster_with_commands_is_preferred() -> None:
         chosen_cluster((LOW, status()), (HIGH, status(has_client=True)), (HIGHEST, status()))
         == HIGH
     )
+
+
+@rule(
+    "a cluster is not joined while its members see another with commands, since either may be a copy",
+    bug("the first bond decides", returns(join._rivals_of, set[bytes]())),
+    bug("members do not name the other cluster", skips(Core._rival)),
+)
+def cluster_with_a_rival_is_not_joined() -> None:
+    transcript = group(1)
+    do(transcript, "submit 1 a", "run 0.3", "node 9", "bond 1 9", "drop all")
+    member = core_of(transcript, 1)
+    assert chosen_cluster((member.cluster_id, member.status())) == member.cluster_id
+    inject(transcript, 9, 1, status(has_client=True), cluster_id=LOW)
+    assert not chosen_cluster((member.cluster_id, member.status()))
 
 
 @rule(
