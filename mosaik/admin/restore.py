@@ -33,7 +33,7 @@ import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -90,6 +90,12 @@ from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.pool import Store
 from mosaik.transport.identity import Identity
+
+_OTHER_HOSTS: Final = (
+    "do not restore this backup on the other hosts: each restore is a separate cluster, and each would "
+    "accept writes. Stop the other members, set their data directories aside, and start them empty, so "
+    "that they join this node. If this is a copy for a test, list no other member's address in its file"
+)
 
 
 def is_bootstrapped(header: LogHeader) -> bool:
@@ -373,6 +379,8 @@ def restore_store(
             for header in logs:
                 check = StoreCheck(data_dir.absolute(), header.identity)
                 check.adopt(url, store.log(header.identity))
+    if new_clusters:
+        warn(_OTHER_HOSTS)
     return RestoreResult(redacted, peer, logs, files.url if with_snapshot else "", missing)
 
 
