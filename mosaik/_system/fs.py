@@ -11,12 +11,15 @@ from mosaik._system.forks import in_forked_child, notice_fork
 from mosaik._system.syncs import sync_directory
 
 
-def make_directory(path: Path) -> None:
-    """Create a directory and its missing parents durably, accessible only to their owner."""
+def make_directory(path: Path, sync: Callable[[Path], None] | None = None) -> None:
+    """Create a directory and its missing parents durably, accessible only to their owner.
+
+    ``sync`` replaces `sync_directory`.
+    """
     missing = [each for each in (path, *path.parents) if not each.exists()]
     for each in reversed(missing):
         make_private_directory(each)
-        sync_directory(each.parent)
+        (sync or sync_directory)(each.parent)
     path.mkdir(exist_ok=True)  # Raises if the path exists and is not a directory.
 
 

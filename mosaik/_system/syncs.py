@@ -8,6 +8,7 @@ must be open for writing to be synced.
 """
 
 import errno
+import logging
 import os
 import sys
 from pathlib import Path
@@ -62,6 +63,10 @@ def _try_full_sync(descriptor: int) -> bool:
     return False
 
 
+class DirectorySyncUnsupported(OSError):
+    """A file system cannot sync a directory."""
+
+
 def sync_directory(path: Path) -> None:
     """Make the creation, renaming and deletion of a directory's entries durable."""
     if sys.platform == "win32":
@@ -70,8 +75,25 @@ def sync_directory(path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             sync_file(descriptor)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+            reason = "the file system cannot sync a directory"
+            raise DirectorySyncUnsupported(error.errno, reason, str(path)) from error
         finally:
             os.close(descriptor)
+
+
+def sync_output_directory(path: Path) -> None:
+    """Like `sync_directory`, but only warn if the file system lacks it. A store must not use this."""
+    try:
+        sync_directory(path)
+    except DirectorySyncUnsupported:
+        logging.getLogger("mosaik.admin").warning(
+            "the file system of %s cannot sync a directory. The new files are complete, but a power "
+            "loss of their server in the next moments may remove them",
+            path,
+        )
 
 
 def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:

@@ -17,7 +17,7 @@ import msgspec
 
 from mosaik._system.files import open_file
 from mosaik._system.permissions import ListedAccess, ModeAccess, read_access
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
@@ -141,7 +141,7 @@ def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0
                 file.write(content)
                 file.flush()
                 sync_file(descriptor)
-            sync_directory(Path(path).parent)
+            sync_output_directory(Path(path).parent)
         except BaseException:
             # A partial key would look corrupt and would block the next attempt.
             with contextlib.suppress(OSError):

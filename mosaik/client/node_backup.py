@@ -10,7 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from mosaik._system.syncs import sync_directory
+from mosaik._system.drafts import draft_of, remove_abandoned
+from mosaik._system.syncs import sync_output_directory
 from mosaik._util.loops import run_in_thread
 from mosaik.client.operator import Operator, find_groups
 from mosaik.client.settings import Settings
@@ -35,7 +36,7 @@ async def back_up_groups(
         async with Operator(**settings) as operator:
             groups |= dict.fromkeys(await find_groups(operator, member), settings)
     path = await run_in_thread(backup_path, target, min(groups))
-    draft, size = path.with_name(f"{path.name}.part"), 0
+    draft, size = draft_of(path), 0
     try:
         await run_in_thread(_begin, draft, path)
         try:
@@ -46,11 +47,10 @@ async def back_up_groups(
                         file, member, history=history, on_progress=on_progress
                     )
                 size += written
-            await run_in_thread(draft.rename, path)
+            await run_in_thread(_publish, draft, path)
         except BaseException:  # also clean up after a cancellation
             await run_in_thread(partial(shutil.rmtree, draft, ignore_errors=True))
             raise
-        await run_in_thread(sync_directory, path.parent)
     except OSError as error:
         raise StorageUnavailable(f"{path} cannot be written: {error}") from error
     return str(path), size
@@ -79,7 +79,16 @@ def summarize(backup: Path, report: Callable[[int], None]) -> BackupSummary | No
 
 
 def _begin(draft: Path, path: Path) -> None:
-    for each in (path, draft):
-        if each.exists():
-            raise StorageUnavailable(f"{each} exists already; remove it, or choose another name")
+    if path.exists():
+        raise StorageUnavailable(f"{path} exists already; remove it, or choose another name")
     draft.mkdir(mode=0o700)
+    remove_abandoned(draft)
+
+
+def _publish(draft: Path, path: Path) -> None:
+    draft.rename(path)
+    try:
+        sync_output_directory(path.parent)
+    except OSError:
+        path.rename(draft)  # The caller removes it, since a failed backup leaves nothing.
+        raise

@@ -18,7 +18,7 @@ from typing import Final, Self
 from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.files import open_file
 from mosaik._system.fs import HeldDirectory, make_private_directory
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
@@ -189,7 +189,11 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
         finally:
             os.close(descriptor)
         os.link(temporary, path)  # unlike rename, link fails if the key exists
-        sync_directory(path.parent)
+        try:
+            sync_output_directory(path.parent)
+        except OSError:
+            path.unlink()  # The error says that no key was written.
+            raise
     except FileExistsError as error:
         raise ConfigError(f"{path} exists; a key is never overwritten") from error
     except OSError as error:

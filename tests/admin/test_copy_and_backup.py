@@ -274,10 +274,6 @@ async def test_failed_backup_overwrites_nothing_and_leaves_no_file(
     with pytest.raises(StorageUnavailable, match="exists already"):
         await make_backup(source, path)
     path.unlink()
-    (tmp_path / "log.backup.part").write_text("another backup")
-    with pytest.raises(StorageUnavailable, match="another backup"):
-        await make_backup(source, path)
-    (tmp_path / "log.backup.part").unlink()
 
     async def pruned(work: Callable[[], T]) -> T:
         log.prune_prefix(900)

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from mosaik._system.sharing import rename_over
-from mosaik._system.syncs import sync_directory
+from mosaik._system.syncs import sync_output_directory
 from mosaik._system.users import copy_owner
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import group_access_option, json_option
@@ -127,4 +127,4 @@ def _rewrite(path: Path, key: GroupKey) -> None:
         copy_owner(original, draft)
         draft.chmod(stat.S_IMODE(original.st_mode))
     rename_over(draft, path)
-    sync_directory(path.parent)
+    sync_output_directory(path.parent)

@@ -6,9 +6,10 @@ from itertools import chain, takewhile
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from mosaik._system.drafts import draft_of, target_of
 from mosaik._system.files import open_movable
 from mosaik._system.fs import make_directory
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
@@ -26,7 +27,9 @@ def check_target(directory: Path, format: str) -> None:
         raise ConfigError(f"unknown format {format!r:.80}; use one of {', '.join(WRITERS)}")
     if format == "parquet":
         load_arrow()
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+    if directory.exists() and (
+        not directory.is_dir() or not all(map(target_of, directory.iterdir()))
+    ):
         raise ConfigError(
             f"{directory} is not an empty directory; name a new one, so that all its files are of "
             "one log index"
@@ -44,29 +47,31 @@ def write_directory(
     plain = Plain(attributes.classes.schema)
     names = _select(attributes, wanted)
     counts: dict[Path, int] = {}
+    drafts: dict[Path, Path] = {}
     try:
         check_target(directory, format)
-        make_directory(directory)
+        make_directory(directory, sync_output_directory)
+        for abandoned in filter(target_of, list(directory.iterdir())):
+            abandoned.unlink()
         with ExitStack() as cleanup:
             for label, name in names.items():
                 path = directory / f"{label}.{format}"
                 table = Table(attributes, name, plain)
-                with open(_draft_of(path), "xb", opener=open_movable) as file:
-                    cleanup.callback(_draft_of(path).unlink, missing_ok=True)
+                drafts[path] = draft_of(path)
+                with open(drafts[path], "xb", opener=open_movable) as file:
+                    cleanup.callback(drafts[path].unlink, missing_ok=True)
                     _write_file(file, table, WRITERS[format], label, progress)
                 counts[path] = table.count
-            for path in counts:
-                _draft_of(path).rename(path)
-        sync_directory(directory)
+            for path, draft in drafts.items():
+                draft.rename(path)
+                cleanup.callback(path.unlink, missing_ok=True)
+            sync_output_directory(directory)
+            cleanup.pop_all()
     except OSError as error:
         raise StorageUnavailable(f"{directory} cannot be written: {error}") from error
     for field in sorted(plain.lacking):
         warn(f"{field} is empty in some rows: they have its default, which only the code holds")
     return counts
-
-
-def _draft_of(path: Path) -> Path:
-    return path.with_name(f"{path.name}.part")
 
 
 def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:

@@ -8,8 +8,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from mosaik._system.drafts import draft_of, remove_abandoned
 from mosaik._system.files import open_movable
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.gil import sharer_of
 from mosaik._util.loops import io_executor, run_io
 from mosaik.encoding.digest import short
@@ -44,19 +45,14 @@ async def write_backup(
 ) -> int:
     """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at all.
 
-    Until then, its name has the suffix ``.part``. Returns its size in bytes.
+    Until then, it is a draft; see `mosaik._system.drafts`. Returns its size in bytes.
     """
-    partial = path.with_name(path.name + ".part")
+    partial = draft_of(path)
     sharer = sharer_of(asyncio.get_running_loop())
     sharer.begin()  # aiofiles writes in threads.
     try:
         await run_io(path.parent, lambda: require_new(path))
         return await _write(partial, path, pieces, report)
-    except FileExistsError as error:
-        raise StorageUnavailable(
-            f"{partial} exists: another backup is being written, or one was killed; "
-            "remove the file if no backup is running"
-        ) from error
     except OSError as error:
         if error.errno in _DISK_FULL:
             raise StorageFull(f"there is no space for the backup at {path}") from error
@@ -76,6 +72,7 @@ async def _write(
         partial, "xb", opener=open_movable, executor=io_executor(path.parent)
     )
     try:
+        await run_io(path.parent, lambda: remove_abandoned(partial))
         async for piece in pieces:
             await file.write(piece)
             size += len(piece)
@@ -103,11 +100,19 @@ def _publish(descriptor: int, partial: Path, path: Path) -> None:
         os.link(partial, path)
     except FileExistsError as error:
         raise _already_exists(path) from error
+    except FileNotFoundError as error:
+        raise StorageUnavailable(
+            f"{path} was not written: its draft was removed, probably by a later backup to that name"
+        ) from error
     except OSError as error:
         # Some file systems, such as FAT, have no hard links. There a small race is unavoidable.
         if path.exists():
             raise _already_exists(path) from error
         partial.rename(path)
     else:
-        partial.unlink()
-    sync_directory(path.parent)
+        partial.unlink(missing_ok=True)
+    try:
+        sync_output_directory(path.parent)
+    except OSError:
+        path.unlink()  # A backup that reports a failure leaves no file.
+        raise
