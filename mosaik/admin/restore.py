@@ -91,7 +91,8 @@ from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.pool import Store
 from mosaik.transport.identity import Identity
 
-_OTHER_HOSTS: Final = (
+#: The warning after a restore that has forced a new cluster.
+OTHER_HOSTS: Final = (
     "do not restore this backup on the other hosts: each restore is a separate cluster, and each would "
     "accept writes. Stop the other members, set their data directories aside, and start them empty, so "
     "that they join this node. If this is a copy for a test, list no other member's address in its file"
@@ -379,8 +380,6 @@ def restore_store(
             for header in logs:
                 check = StoreCheck(data_dir.absolute(), header.identity)
                 check.adopt(url, store.log(header.identity))
-    if new_clusters:
-        warn(_OTHER_HOSTS)
     return RestoreResult(redacted, peer, logs, files.url if with_snapshot else "", missing)
 
 

@@ -30,6 +30,7 @@ from msgspec.structs import replace
 
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
+from mosaik.admin.progress import warn
 from mosaik.admin.rewind import RewindReport
 from mosaik.client.connection import authenticate
 from mosaik.client.parent_node import load_client_config
@@ -343,7 +344,7 @@ class Operator:
 
         def run() -> list[RewindReport]:
             # Other operations need none of the offline tools, which are slow to import.
-            from mosaik.admin.restore import restore_store
+            from mosaik.admin.restore import OTHER_HOSTS, restore_store
             from mosaik.admin.restore_plan import plan_restore
 
             with (
@@ -368,6 +369,8 @@ class Operator:
                         new_clusters=plan.new_clusters,
                         rewinds=plan.rewinds,
                     )
+                    if plan.new_clusters:
+                        warn(OTHER_HOSTS)
             return reports
 
         return await run_in_thread(run)

@@ -292,6 +292,7 @@ async def test_client_and_operator_follow_a_restore_at_a_configured_address_with
         assert len((await operator.status()).members) == 1
     warnings = [it for it in caplog.records if "following the new cluster" in it.getMessage()]
     assert [each.levelno for each in warnings] == [logging.WARNING] * 2
+    assert "do not restore this backup on the other hosts" in caplog.text
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import msgspec
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.copy import copy_store
 from mosaik.admin.restore import (
+    OTHER_HOSTS,
     RestoreResult,
     restore_store,
 )
@@ -285,6 +286,8 @@ def restore(
         print_json(_as_json(result) | planned)
     else:
         print_lines(_lines(result, original_peer, plan.points))
+    if plan.new_clusters:
+        print_warning(OTHER_HOSTS)
 
 
 def _confirm_new_clusters(plan: RestorePlan) -> None:
