@@ -77,7 +77,6 @@ class Election:
                 exact=False,
                 since=state.revision,
                 timeout=timeout,
-                decode=lambda value: value,
                 cluster=cluster,
             )
             with suppress(Compacted):

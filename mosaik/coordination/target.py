@@ -9,6 +9,7 @@ from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, Que
 from mosaik.primitives.position import Applied
 from mosaik.state_machine.protocol.calls import Command, Query
 from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
+from mosaik.state_machine.protocol.returned import ReturnedReader
 
 R = TypeVar("R")
 
@@ -40,6 +41,9 @@ class Target(Protocol):
 
     @property
     def _cluster(self) -> _Cluster: ...
+
+    @property
+    def _returned(self) -> ReturnedReader | None: ...
 
     def _execute_urgent(self, command: Any, /) -> Awaitable[Applied[Any]]: ...
 
@@ -89,6 +93,16 @@ def check_target(target: Target) -> Target:
 def cluster_of(target: Target) -> _Cluster:
     """Return the target's cluster. Right after a reply, it is the cluster that sent the reply."""
     return target._cluster  # pyright: ignore[reportPrivateUsage]  # only handles need it
+
+
+def returned_of(target: Target) -> ReturnedReader:
+    """Return the reader of a `Machine`'s events, under the newest record that the target knows."""
+    if (returned := target._returned) is None:  # pyright: ignore[reportPrivateUsage]
+        raise ConfigError(
+            "the group has no events for watch(), which reads those of a Machine. For a "
+            "KeyValue, use KV.watch()"
+        )
+    return returned
 
 
 def require_cluster(target: Target, expected: bytes) -> bytes:

@@ -23,8 +23,6 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import msgspec
 
-#: The last tag of a `datetime` whose reader may have no type.
-DATETIME_TAG: Final = "[_class=datetime]"
 _HEXADECIMAL: Final = "utf8-0x"
 _TEXT: Final = re.compile(
     r"(?P<plain>[^\[]*)"
@@ -32,7 +30,6 @@ _TEXT: Final = re.compile(
     r"(?:\[_offset=(?P<offset>(?:plus|minus)-[0-9]{6}(?:-[0-9]{6})?)\])?"
     rf"(?:\[_name=(?P<name>[0-9A-Za-z]+|{_HEXADECIMAL}[0-9a-f]*)\])?"
     r"(?P<fold>\[_fold=1\])?"
-    rf"(?:{re.escape(DATETIME_TAG)})?"
 )
 _MICROSECOND: Final = timedelta(microseconds=1)
 _MINUTE: Final = timedelta(minutes=1)

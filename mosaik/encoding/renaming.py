@@ -180,15 +180,13 @@ def _require_no_collision(cls: Any, extra: Iterable[str]) -> None:
             raise TypeError(describe_collision(cls, name))
 
 
-def encode_untyped(
-    value: Any, write: Callable[[Any], bytes], adapt: Convert | None = None
-) -> bytes:
+def encode_untyped(value: Any, write: Callable[[Any], bytes]) -> bytes:
     """Do `encode_canonical` with the stored names, for a value whose type is not declared."""
 
     def as_stored(part: Any) -> Any:
         cls = part.__class__
         if not (keys := stored_keys(cls)):
-            return part if adapt is None else adapt(part)
+            return part
         if is_model(cls):
             _require_no_collision(cls, part.__pydantic_extra__ or ())
             return _with_keys(cls, dict(part), keys)

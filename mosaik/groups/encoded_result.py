@@ -4,8 +4,9 @@ from typing import Any
 
 import msgspec
 
-from mosaik.groups.results import result_unavailable
-from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.errors import CodecError
+from mosaik.groups.results import result_unreadable
+from mosaik.state_machine.protocol.returned import ReturnedReader
 
 
 class EncodedResult(msgspec.Struct, frozen=True, gc=False):
@@ -13,12 +14,11 @@ class EncodedResult(msgspec.Struct, frozen=True, gc=False):
 
     encoded: bytes
     index: int
-    codecs: tuple[ResultCodec, ...]
+    returned: ReturnedReader
 
     def decode(self) -> Any:
-        """Return what the first codec that can read it gives, or else a `ResultUnavailable`."""
-        for codec in self.codecs:
-            result = codec.decode(self.encoded)
-            if not isinstance(result, UnavailableResult):
-                return result
-        return result_unavailable(self.index)
+        """Return the result, or a `ResultUnavailable` if this code cannot read it."""
+        try:
+            return self.returned.codec.read(self.encoded)
+        except CodecError as error:
+            return result_unreadable(self.index, f"this code cannot read its result: {error}")

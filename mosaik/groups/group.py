@@ -7,7 +7,7 @@ import os
 import warnings
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from contextlib import aclosing
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, Generic, Self, TypeVar, Unpack, cast, overload
 
@@ -42,6 +42,8 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 from mosaik.state_machine.protocol.calls import Returning
 from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
+from mosaik.state_machine.protocol.returned import ReturnedReader
+from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.backup.file import write_backup
 
 C = TypeVar("C")
@@ -451,6 +453,15 @@ class Group(Generic[C, Q, R]):
         """
         self._require_open()
         return await self._running.host.watchers.read(request)
+
+    @property
+    def _returned(self) -> ReturnedReader | None:
+        """See `mosaik.coordination.target.returned_of`."""
+        return self._returned_under and self._returned_under(None)
+
+    @cached_property
+    def _returned_under(self) -> Callable[[None], ReturnedReader] | None:
+        return internals_of(self._running.machine).returned
 
     def _follow_events(
         self, request: EventRequest, timeout: float, follower: Follower

@@ -116,6 +116,12 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
         """Do nothing. The coroutine protocol requires this method."""
 
 
+def result_unreadable(index: int, reason: object) -> ResultUnavailable:
+    """Return the error for a command whose result exists, but cannot reach its caller as it is."""
+    message = f"the command was applied at index {index}; do not repeat it. But {reason}"
+    return ResultUnavailable(message, index=index)
+
+
 def result_unavailable(index: int) -> ResultUnavailable:
     """Return the error for a duplicate whose cached result was dropped, or could not be encoded."""
     return ResultUnavailable(

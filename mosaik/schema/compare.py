@@ -84,6 +84,7 @@ class Kind(Enum):
     VALUE_CHANGED = auto()
     VALUE_RESERVED = auto()
     TAG_RESERVED = auto()
+    FIELD_RESERVED = auto()
     OPTIONS_CHANGED = auto()
     INDEX_ADDED = auto()
     INDEX_REMOVED = auto()
@@ -374,6 +375,9 @@ class _Comparison:
             if is_typed_dict:
                 kind = Kind.ADDED if after.is_optional else Kind.REQUIRED_KEY_ADDED
                 yield Change(kind, subject, new=name)
+                continue
+            if Role.RETURNED in roles and name in self._history.retired_fields.get(tag, ()):
+                yield Change(Kind.FIELD_RESERVED, subject, name, after.label or name)
                 continue
             yield Change(Kind.FIELD_ADDED, subject, new=after.label or name, field=(tag, name))
             if old.has_extra:

@@ -20,12 +20,14 @@ class History(Node, frozen=True):
         former_tags: The present tag of a class, by each that it had before.
         removed_classes: The fields that each had.
         removed_members: Their values, by the tag of the enum and their name.
+        retired_fields: The stored names that each class has lost, by its tag. Older clients still have them.
         deleted_arguments: The retired parts of calls that the code has deleted; see `calls.retired`.
     """
 
     former_tags: dict[str, str] = {}
     removed_classes: dict[str, list[str]] = {}
     removed_members: dict[str, dict[str, str]] = {}
+    retired_fields: dict[str, list[str]] = {}
     deleted_arguments: DeletedParts = {}
 
     def after(self, old: Schema, new: Schema) -> History:
@@ -43,4 +45,14 @@ class History(Node, frozen=True):
             known = members.get(tag, {})
             members[tag] = {name: known[name] for name in known if name not in cls.members}
         members = {tag: each for tag, each in members.items() if each}
-        return replace(self, removed_classes=classes, removed_members=members)
+        retired = {
+            tag: sorted(
+                {*self.retired_fields.get(tag, ()), *old.classes[tag].fields} - {*cls.fields}
+            )
+            for tag, cls in new.classes.items()
+            if tag in old.classes and cls.kind in (ClassKind.RECORD, ClassKind.REJECTION)
+        }
+        retired = {tag: each for tag, each in retired.items() if each}
+        return replace(
+            self, removed_classes=classes, removed_members=members, retired_fields=retired
+        )

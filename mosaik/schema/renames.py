@@ -125,6 +125,7 @@ def renamed_history(history: History, renames: Renames) -> History:
         history,
         former_tags={old: tag for old, tag in former.items() if old != tag},
         removed_members=renamed_keys(history.removed_members, renames),
+        retired_fields=renamed_keys(history.retired_fields, renames),
     )
 
 

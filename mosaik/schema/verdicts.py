@@ -133,6 +133,11 @@ _RULES: Final = {
         "{subject} has the value of the removed {old}, which clients and events may still hold",
         'Give it another value. If it means the same, write `__stored_as__ = {{"{new}": "{old}"}}`',
     ),
+    Kind.FIELD_RESERVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} has the name of a retired field, which clients, results and events may still hold",
+        'Write `{new}: Annotated[TYPE, StoredAs("{old}_2")]`. If this is older code, deploy the newer',
+    ),
     Kind.TAG_RESERVED: _Rule(
         Verdict.NEEDS_MARK,
         "{subject} has the name of an earlier class, which rows, clients or events may still hold",

@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, TypeVar, cast, overload
 from mosaik.encoding.codec import Codec
 from mosaik.errors import (
     ERROR_RESULTS,
+    CodecError,
     ConfigError,
     DuplicateKey,
     GroupMismatch,
@@ -190,12 +191,18 @@ class MachineHarness(Generic[C, Q, R]):
 
         Raises:
             VersionNotInForce: The query needs a later version.
+            CodecError: A `Machine` could not send the result or the rejection to a client.
             StateChanged: The query changed the state.
             AssertionError: The query gives another answer with real dicts.
         """
         self._require_in_force(query)
         if self._runner is not None:
-            answer = self._isolated(self.machine.query, query)
+            try:
+                answer = self._isolated(self.machine.query, query)
+            except Rejected as rejection:
+                _require_sendable(self._runner, rejection)
+                raise
+            _require_sendable(self._runner, answer)
             require_same_answer(self._runner, self._twin, query, answer, self._isolated)
             return answer
         before = _state_of(self.machine)
@@ -447,6 +454,12 @@ class MachineHarness(Generic[C, Q, R]):
     def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
         if changed := _differing(before, _state_of(self.machine)):
             raise StateChanged(f"{subject} changed {changed}")
+
+
+def _require_sendable(runner: Runner, answer: object) -> None:
+    codec = runner.returned.codec
+    if not codec.encode(answer):
+        raise CodecError(codec.describe_problem(answer))
 
 
 def _has_schema_work(runner: Runner) -> bool:

@@ -7,7 +7,8 @@ yet resumes without a gap too, and a proxy sees that the connection is alive.
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator
+from collections import deque
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -15,6 +16,8 @@ import msgspec
 
 from mosaik._util.validation import Seconds, seconds
 from mosaik.coordination.watching import Watch, buffer_of, restart_watch
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.text_classes import is_secret, is_text_class, to_text
 from mosaik.errors import CodecError, Compacted, QueryOffline
 from mosaik.state_machine.protocol.events import Event
 
@@ -35,8 +38,8 @@ async def server_sent_events(
     must read the state again. The stream continues from before that read.
 
     Args:
-        watch: A new watch. Its `since` applies to the browser's first request. Give it a `type`, so
-            that a Pydantic model has its usual JSON, in which secrets are masked.
+        watch: A new watch. Its `since` applies to the browser's first request. A Pydantic model has its
+            usual JSON, in which secrets are masked.
         last_event_id: The request's header `Last-Event-ID`. An invalid one causes a reset.
         duration: The seconds after which the response ends, and the browser reconnects. A web server
             waits for open responses when it stops or reloads. The response also ends without a quorum.
@@ -95,17 +98,27 @@ async def _reset(watch: Watch[Any]) -> bytes:
 def _data(event: Event[Any]) -> bytes:
     fields = {"revision": event.revision, "key": event.key, "value": event.value}
     try:
-        return b"data: %b\n" % msgspec.json.encode(fields, enc_hook=_dump_model)
+        return b"data: %b\n" % msgspec.json.encode(fields, enc_hook=_to_json)
     except TypeError as error:
         raise CodecError(
             f"the event {event.key!r} has no form in JSON: {error}; emit plain values or records"
         ) from error
 
 
-def _dump_model(value: Any) -> object:
-    if not hasattr(value, "model_dump"):
-        raise TypeError(f"it holds a {value.__class__.__name__}")
-    return value.model_dump(mode="json", by_alias=True)
+def _to_json(value: Any) -> object:
+    """Convert what an event may hold, and msgspec lacks."""
+    cls: Any = value.__class__
+    if hasattr(value, "model_dump"):
+        return value.model_dump(mode="json", by_alias=True)
+    if cls in CONVERTERS:
+        return CONVERTERS[cls].encode(value)
+    if issubclass(cls, Mapping):
+        return dict(value.items())
+    if cls is deque:
+        return list(value)
+    if is_text_class(cls):
+        return str(value) if is_secret(cls) else to_text(value)
+    raise TypeError(f"it holds a {cls.__name__}")
 
 
 def _message(watch: Watch[Any], fields: bytes) -> bytes:

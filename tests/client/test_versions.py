@@ -76,7 +76,7 @@ class Receipt:
 
 def test_result_class_may_differ_in_fields_with_defaults() -> None:
     def codec(receipt: type) -> OutcomeCodec:
-        class Shop(Old):
+        class Shop(Counter):
             @property
             def result_type(self) -> type:
                 return receipt

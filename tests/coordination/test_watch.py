@@ -191,7 +191,7 @@ class Reserved:
     who: str
 
 
-class Seats(Machine, name="seats"):
+class Seats(Machine, name="seats", events=[Reserved]):
     taken: dict[str, str] = {}
 
     @command

@@ -45,7 +45,7 @@ class Box(Generic[T]):
     content: T
 
 
-class Cart(Machine, name="cart"):
+class Cart(Machine, name="cart", events=[Line]):
     lines: dict[Line, int] = {}
     boxes: list[Box[int]] = []
 

@@ -11,7 +11,6 @@ from mosaik.errors import CodecError, CommandFailed, ConfigError
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.state_machine.protocol.state_machine import internals_of, result_codec_of
-from mosaik.state_machine.values.event_codec import EventDecoder, encode_event_value
 from mosaik.testing import MachineHarness
 from tests.schema.calls.support import release
 
@@ -64,7 +63,7 @@ CARDS = Card(<fax_no>="1"), Card(home="2"), Card(<age>=3)
 @task
 async def notify(run: TaskRun, <card: Card>) -> None: ...
 
-class Shop(Machine, name="shop", version=2, tasks=[notify]):
+class Shop(Machine, name="shop", version=2, tasks=[notify], events=[Card, Row, Other, Tree]):
     <cards: dict[int, Card]> = {}
     <by_fax: Annotated[Table[tuple[str, int], int], IndexOf("<cards>", "<fax_no>")]>
     <sums: defaultdict[Plan, int]> = defaultdict(lambda: 7)
@@ -154,7 +153,6 @@ def test_renamed_code_writes_the_same_bytes_and_reads_the_old_ones(head: str) ->
     assert Codec[Any](machine.command_type, strict=True).decode(written["call"]) == new.CALL
     result = result_codec_of(machine).decode(written["result"])
     assert result == (card, new.Plan.z_FREE, new.Right(3))
-    assert EventDecoder(new.Card).decode(encode_event_value(old.CARDS[0])) == card
 
 
 def holder(record: str, attributes: str = "") -> Any:
@@ -191,7 +189,6 @@ def test_field_that_other_code_stores_under_the_new_name_is_unknown() -> None:
         Codec[Any](new.Card, strict=True).decode(Codec[Any](other.Card).encode(card))
     result = result_codec_of(other.Shop()).encode(card)
     assert result_codec_of(new.Shop(), across_versions=True).decode(result) == new.Card("fax")
-    assert EventDecoder(new.Card).decode(encode_event_value(card)) == new.Card("fax")
 
 
 def test_tag_of_a_generic_model_names_its_variants() -> None:
@@ -215,8 +212,10 @@ def test_extra_field_keeps_its_value_when_it_is_declared(field: str, name: str) 
     old = holder("class Card(BaseModel, extra='allow'): pass")
     new = holder(f"class Card(BaseModel, extra='allow'): {field}")
     before = old.Card(fax="1", more=2)
-    event = EventDecoder(new.Card).decode(encode_event_value(before))
-    for card in (read_as(new, old, before), event):
+    harness: Any = MachineHarness(old.Shop)
+    result = result_codec_of(harness.machine).encode(before)
+    harness.restart(new.Shop)
+    for card in (read_as(new, old, before), result_codec_of(harness.machine).read(result)):
         assert (getattr(card, name), card.model_extra) == ("1", {"more": 2})
         assert card.model_fields_set == {name, "more"}
 

@@ -87,7 +87,7 @@ class User(BaseModel):
     password: SecretStr
 
 
-class Users(Machine, name="users"):
+class Users(Machine, name="users", events=[User]):
     @command
     def add(self, name: str) -> None:
         self.emit("added", User(name=name, password=SecretStr("hunter2")))

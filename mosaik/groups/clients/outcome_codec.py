@@ -2,21 +2,23 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from mosaik import errors
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.groups.encoded_result import EncodedResult
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.protocol.returned import ReturnedReader
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
-from mosaik.state_machine.values.result_codec import UnavailableResult
+from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.state_machine.values.unknown import mark_literals
 from mosaik.transport.contract import MAX_FRAME
 
 _MAX_MESSAGE: Final = 4096
-_UNDECODABLE: Final = "the client cannot decode the result; give it the members' classes"
+_REMEDY: Final = "Give it the members' classes"
 _SMALL: Final = frozenset((type(None), bool, int, float))
 
 _error_codec: Final[Codec[tuple[str, str]]] = PlainCodec(tuple[str, str])
@@ -33,12 +35,31 @@ class OutcomeCodec:
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
-        self._results = result_codec_of(machine, across_versions=True)
-        self._result_type = internals_of(machine).result_type
+        internals = internals_of(machine)
+        self._result_type = internals.result_type
+        self._returned_under = internals.returned
+        self._plain = None if internals.returned else result_codec_of(machine, across_versions=True)
+        self._record: MachineRecord | None = None
+        self._adopted: ReturnedReader | None = None
+
+    def adopt(self, record: MachineRecord | None) -> None:
+        """In a client, read results and events under the record that a member has sent."""
+        if self._returned_under is not None and record is not None and record != self._record:
+            self._record, self._adopted = record, self._returned_under(record)
+
+    @property
+    def returned(self) -> ReturnedReader | None:
+        """The reader of a `Machine` under the adopted record, or else under that of its own replica."""
+        return self._adopted or (self._returned_under and self._returned_under(None))
+
+    @property
+    def _results(self) -> ResultCodec:
+        return self._plain or cast("ReturnedReader", self.returned).codec
 
     def encode_result(self, result: Any, limit: int = MAX_PAYLOAD) -> bytes:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
-        data = result.encoded if type(result) is EncodedResult else self._results.encode(result)
+        is_encoded = type(result) is EncodedResult
+        data = result.encoded if is_encoded else (self._plain or self._results).encode(result)
         if not data:
             problem = self._results.describe_problem(result)
             raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")
@@ -65,10 +86,13 @@ class OutcomeCodec:
         """
         results: list[Any] = []
         for item in items:
-            result = self._results.decode(item) if type(item) is bytes else item
-            results.append(
-                CodecError(_UNDECODABLE) if type(result) is UnavailableResult else result
-            )
+            try:
+                is_encoded = type(item) is bytes
+                results.append((self._plain or self._results).read(item) if is_encoded else item)
+            except CodecError as error:
+                results.append(
+                    CodecError(f"the client cannot decode the result: {error}. {_REMEDY}")
+                )
         return list(map(self._mark, results, requests)) if may_have_new_literals else results
 
     def _mark(self, result: Any, request: Any) -> Any:

@@ -15,7 +15,6 @@ from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.machines.machine.context import MachineContext
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
-from mosaik.machines.machine.declarations.emitter import encode_event
 from mosaik.machines.machine.declarations.immutable import (
     attributes_of,
     require_immutable,
@@ -336,19 +335,20 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     def emit(self, key: str, value: object = None) -> None:
         """Publish an event from a command. `mosaik.coordination.watch` delivers it.
 
-        The machine keeps its newest 100,000 events, or 4 MiB of them, also in snapshots. The events
+        The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
         of a command that raises are discarded.
 
         Args:
             key: The key by which watchers select the event, such as ``"seats/A1"``.
-            value: Any value that could be an argument of a command, or a container of such values. It is
-                encoded at once.
+            value: Any value that could be state. Unless its classes are standard ones, the class statement
+                lists them in ``events=``. It is encoded at once.
 
         Raises:
-            CodecError: The event cannot be encoded.
+            CodecError: The event cannot be encoded, or has a class that is not listed.
             ConfigError: No command is running.
         """
-        self.__require_command("emit()").events.append(encode_event(key, value))
+        transaction = self.__require_command("emit()")
+        transaction.events.append(self._mosaik_runner.returned.encode_event(key, value))
 
     @property
     def event_revision(self) -> int:
@@ -420,8 +420,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             describe_undecodable=definition.describe_undecodable,
             reset=self._mosaik_runner.reset,
             restore=self._mosaik_runner.restore,
-            logs_results=True,
-            bind_results=self._mosaik_runner.bind_results,
+            returned=self._mosaik_runner.returned_under,
         )
 
     def _mosaik_kind(self) -> MachineKind:

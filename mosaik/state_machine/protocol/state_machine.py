@@ -12,9 +12,11 @@ from mosaik.errors import ERROR_RESULTS, CodecError, Rejected
 from mosaik.primitives.access import Caller
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
 from mosaik.state_machine.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
 from mosaik.state_machine.protocol.events import EventHistory
+from mosaik.state_machine.protocol.returned import ReturnedReader
 from mosaik.state_machine.values.copying import detach
 from mosaik.state_machine.values.result_codec import NO_TYPED_RESULTS, ResultCodec, TypedResults
 
@@ -140,9 +142,8 @@ class Internals(NamedTuple):
         describe_undecodable: Returns why a peer's or a client's command could not be decoded.
         reset: Takes the place of the machine's `reset`, if that refuses callers once it has joined.
         restore: Likewise for `restore`.
-        logs_results: True if the log holds the leader's results. Other code reads them, so they have every
-            field, and a member may meet one that it lacks.
-        bind_results: Makes a codec follow the tags that the log records for classes, and returns it.
+        returned: Only a `Machine` has it. It returns the reader of results and events under a record, or for
+            None under the record that is in force on this instance.
     """
 
     required_version: Callable[[Any], int]
@@ -165,8 +166,7 @@ class Internals(NamedTuple):
     describe_undecodable: Callable[[bytes, CodecError], str] = lambda _, error: str(error)
     reset: Callable[[], None] | None = None
     restore: Callable[[Iterable[bytes]], None] | None = None
-    logs_results: bool = False
-    bind_results: Callable[[ResultCodec], ResultCodec] = lambda codec: codec
+    returned: Callable[[MachineRecord | None], ReturnedReader] | None = None
 
 
 @lru_cache(maxsize=256)
@@ -407,15 +407,12 @@ def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:
 def result_codec_of(
     machine: StateMachine[Any, Any, Any], *, across_versions: bool = False
 ) -> ResultCodec:
-    """Return a new codec for a machine's results."""
-    declared = (machine.command_type, machine.query_type, machine.result_type)
+    """Return a codec for a machine's results. That of a `Machine` is for the record in force now."""
     internals = internals_of(machine)
-    create = partial(
-        ResultCodec, declared, typed=internals.typed_results, omits_since=not internals.logs_results
-    )
-    if across_versions or not internals.logs_results:
-        return internals.bind_results(create(across_versions=across_versions))
-    return internals.bind_results(create(fallback=create(across_versions=True)))
+    if internals.returned is not None:
+        return internals.returned(None).codec
+    declared = (machine.command_type, machine.query_type, machine.result_type)
+    return ResultCodec(declared, typed=internals.typed_results, across_versions=across_versions)
 
 
 def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:

@@ -387,13 +387,17 @@ class Classes:
         """Return the `name` and the `module` of a class's headers."""
         if cls in _STANDARD_NAMES:
             return _STANDARD_NAMES[cls], "."
+        return _retagged(*self.own_name(cls), self.written_tags)
+
+    def own_name(self, cls: Any) -> tuple[str, str]:
+        """Do `name` for a class that is not standard, without `written_tags`."""
         if cls not in self.declared:
             raise UnsupportedValue(
                 f"the class {cls.__qualname__} is not declared; name it in the annotation, in a "
                 "union if there are several"
             )
         is_unique = sum(name_of(each) == name_of(cls) for each in self.declared) == 1
-        return _retagged(name_of(cls), "" if is_unique else home_of(cls), self.written_tags)
+        return name_of(cls), "" if is_unique else home_of(cls)
 
     def layout(self, encoded: bytes) -> Layout:
         """Return a header's layout. Raise `UnsupportedValue` unless exactly one declared class matches."""
@@ -409,7 +413,7 @@ class Classes:
             header = msgspec.structs.replace(header, name=name, module=module)
         header = self._with_declared_name(header)
         # A new class may have the fields of an old one, as `Cancelled(job)` has those of `Done(job)`.
-        is_known = header.module == "." or bool(self._named(header.name))
+        is_known = header.module == "." or bool(self.candidates(header))
         if not is_known and header.name == "TzInfo" and not header.fields:
             return Layout(PARSED_ZONE, ())
         if self.across_versions and not is_known:
@@ -452,9 +456,13 @@ class Classes:
         exact = [cls for cls in self.declared if name_of(cls) == name]
         return exact or [cls for cls in self.declared if name_of(cls) == name.partition("[")[0]]
 
+    def candidates(self, header: Header) -> list[Any]:
+        """Return the declared classes that a header may stand for."""
+        return self._named(header.name)
+
     def find(self, header: Header) -> Any:
         """Return the declared class that a header stands for. It raises as `layout` does."""
-        found = self._named(header.name)
+        found = self.candidates(header)
         wanted, goes_by_fields = set(header.fields), self.former_tags is None
         if goes_by_fields and wanted and not found:
             found = [cls for cls in self.declared if wanted <= _stored_fields(cls)]

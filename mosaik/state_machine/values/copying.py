@@ -13,7 +13,7 @@ from types import MappingProxyType, MethodType
 from typing import Any, Final, get_type_hints
 
 from mosaik.errors import ERROR_RESULTS, CodecError, CommandFailed, ErrorResult, Rejected
-from mosaik.state_machine.values.classes import require_storable
+from mosaik.state_machine.values.classes import name_of, require_storable
 from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
 from mosaik.state_machine.values.shapes import (
     ATOMS,
@@ -129,7 +129,12 @@ def ancestry(cls: type[ErrorResult]) -> list[tuple[str, str]]:
     bases = [
         each for each in cls.__mro__ if issubclass(each, ERROR_RESULTS) and each is not Rejected
     ]
-    return [(each.__module__, each.__qualname__) for each in bases]
+    return [(each.__module__, _saved_name(each)) for each in bases]
+
+
+def _saved_name(cls: type) -> str:
+    """Return the qualified name, with any `__tag__` in place of the class's own."""
+    return cls.__qualname__.removesuffix(cls.__name__) + name_of(cls)
 
 
 def find_rejection(names: Sequence[Sequence[str]]) -> type[ErrorResult]:
@@ -142,7 +147,7 @@ def find_rejection(names: Sequence[Sequence[str]]) -> type[ErrorResult]:
         dict.fromkeys([*_subclasses(Rejected), CommandFailed, *_subclasses(CommandFailed)])
     )
     for module, name in names:
-        named = [each for each in loaded if each.__qualname__ == name]
+        named = [each for each in loaded if _saved_name(each) == name]
         exact = [each for each in named if each.__module__ == module]
         if exact or len(named) == 1:
             return (exact or named)[-1]  # After a reload, the last one is current.

@@ -18,12 +18,13 @@ Replicas may hold either form, because their digests do not cover the session ta
 A `Rejected` is encoded as a map with the names of its classes, its arguments and its attributes. The
 classes in the annotations of its own class may occur in those. A value that cannot be encoded is
 replaced by its `repr`, so that a rejection always arrives as one. A `CommandFailed` has the same form.
+A `Machine` has stricter rules; see `mosaik.machines.machine.returned`.
 
 Any other result is *unavailable* to a retry. The command is still deduplicated, but its retry
 raises an error instead of returning the result.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple, get_args
 
@@ -31,7 +32,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from mosaik.encoding.records import fields_of
-from mosaik.errors import ERROR_RESULTS, ErrorResult
+from mosaik.errors import ERROR_RESULTS, CodecError, ErrorResult
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import ancestry, declared_types, find_rejection, rebuild
 from mosaik.state_machine.values.plans import PlannedWriter, Unplanned
@@ -72,7 +73,7 @@ class ResultCodec:
 
     `declared` has the machine's command, query and result types. `across_versions` drops the fields that a
     record's class lacks and reads new members and classes as `Unknown`, because a client may be older.
-    `omits_since` is that of `Classes`. `fallback` reads what newer code wrote, and this codec refuses.
+    A `Machine` passes its own `classes` instead of both.
     """
 
     def __init__(
@@ -81,14 +82,12 @@ class ResultCodec:
         *,
         typed: TypedResults = NO_TYPED_RESULTS,
         across_versions: bool = False,
-        omits_since: bool = True,
-        fallback: "ResultCodec | None" = None,
+        classes: Classes | None = None,
     ) -> None:
-        self.fallback: Final = fallback
         self._typed = frozenset[type](get_args(typed.union) if typed.are_exact else ())
         self._decode_typed = msgspec.msgpack.Decoder(typed.union).decode
-        self._classes = Classes(
-            declared, drop_factories=True, across_versions=across_versions, omits_since=omits_since
+        self._classes = classes or Classes(
+            declared, drop_factories=True, across_versions=across_versions
         )
         #: It remembers headers, so it is replaced whenever the names of classes may change.
         self._writer = PlannedWriter(self._classes, bytes)
@@ -98,14 +97,6 @@ class ResultCodec:
         #: The other classes whose last result had only atoms, with the names of its parts.
         self._flat: dict[type, tuple[Shape, Names]] = {}
         self._structs: dict[bytes, Any] = {}
-
-    def retag(self, former: Mapping[str, str], written: Mapping[str, str]) -> None:
-        """Name classes as the rows of a `Machine` do, and find none by its fields; see `Classes`."""
-        self._classes.retag(former, written)
-        self._writer = PlannedWriter(self._classes, bytes)
-        self._tokens, self._structs = {}, {}
-        if self.fallback is not None:
-            self.fallback.retag(former, written)
 
     def encode(self, result: Any) -> bytes:
         """Return the encoded result, or no bytes if it would not be restored as it is."""
@@ -140,24 +131,27 @@ class ResultCodec:
             return b""
         return encoded if len(encoded) <= _MAX_RESULT else b""
 
-    def describe_problem(self, result: Any) -> str:
-        """Say why `encode` returned no bytes for a result."""
+    def describe_problem(self, result: Any, path: str = "result") -> str:
+        """Say why `encode` returned no bytes for a value, which the text calls `path`."""
         try:
-            self._walk(result)
+            if isinstance(result, ERROR_RESULTS):
+                self._encode_rejection(result)
+            else:
+                self._walk(result, path)
         except UnsupportedValue as error:
             return str(error)
         except Exception as error:  # noqa: BLE001 - as in `encode`
-            return f"the result cannot be saved: {type(error).__name__}"
-        return "the result is too large"
+            return f"{path} cannot be saved: {type(error).__name__}"
+        return f"{path} is too large"
 
-    def _walk(self, result: Any) -> bytes:
+    def _walk(self, result: Any, path: str = "result") -> bytes:
         try:
             tokens = self._writer.write(result, lambda: None)[0]
         except Unplanned:
-            tokens = [*chain.from_iterable(Writer(self._classes).tokens(result, "result"))]
+            tokens = [*chain.from_iterable(Writer(self._classes).tokens(result, path))]
         cls = result.__class__
         is_flat = result.__class__ not in ATOMS and ATOMS.issuperset(map(type, tokens[1:]))
-        if _is_plain_struct(cls):
+        if _is_plain_struct(cls) and cls not in self._classes.omitted:
             names = cls.__struct_fields__
             self._tokens[cls] = len(names), self._classes.header(cls, names)
         elif is_flat and (shape := flat_shape(self._classes, cls)) is not None:
@@ -169,6 +163,13 @@ class ResultCodec:
     def decode(self, encoded: bytes) -> Any:
         """Return the result, or an `UnavailableResult` if this node cannot rebuild it."""
         try:
+            return self.read(encoded)
+        except CodecError:
+            return UnavailableResult(encoded)
+
+    def read(self, encoded: bytes) -> Any:
+        """Return the result, or raise a `CodecError` that says why this node cannot rebuild it."""
+        try:
             if encoded[:1] == _TYPED:
                 return self._decode_typed(memoryview(encoded)[1:])
             node = unpack(encoded)
@@ -179,10 +180,14 @@ class ResultCodec:
                 return cls(*node[1:])
             result = Reader(self._classes).read(iter(node))
             cls = result.__class__
-            if _is_plain_struct(cls) and header == self._classes.header(cls, cls.__match_args__):
-                self._structs[header] = cls
-        except Exception:  # noqa: BLE001 - as in `encode`
-            return UnavailableResult(encoded)
+            if _is_plain_struct(cls):
+                layout = self._classes.layout(header)
+                if layout.is_direct and layout.names == cls.__match_args__:
+                    self._structs[header] = cls
+        except CodecError:
+            raise
+        except Exception as error:  # as in `encode`
+            raise CodecError(f"{type(error).__name__}: {error!s:.200}") from error
         return result
 
     def _declare_rejection(self, cls: type[ErrorResult]) -> None:
@@ -190,8 +195,6 @@ class ResultCodec:
             self._classes.declare(declared_types(cls))
             self._writer = PlannedWriter(self._classes, bytes)
             self._rejections.add(cls)
-            if self.fallback is not None:
-                self.fallback._declare_rejection(cls)
 
     def _encode_rejection(self, rejection: ErrorResult) -> bytes:
         self._declare_rejection(type(rejection))
@@ -209,13 +212,16 @@ class ResultCodec:
     def _decode_part(self, part: list[Any]) -> Any:
         encoded, text = part
         value = self.decode(encoded)
-        if isinstance(value, UnavailableResult) and self.fallback is not None:
-            value = self.fallback.decode(encoded)
         return text if isinstance(value, UnavailableResult) else value
 
     def _build_rejection(
-        self, names: list[list[str]], arguments: list[Any], attributes: dict[str, Any]
+        self,
+        names: list[list[str]],
+        arguments: list[Any],
+        attributes: dict[str, Any],
+        fields: Sequence[str] = (),
     ) -> ErrorResult:
+        """Only a `Machine` writes and reads `fields`."""
         cls = find_rejection(names)
         self._declare_rejection(cls)
         decoded = {name: self._decode_part(each) for name, each in attributes.items()}

@@ -1,18 +1,14 @@
 """How code of an older version reads the results and events of a newer one.
 
-A result names its classes, so its reader finds the enum members and classes that it lacks by itself. A
-member of a `Literal` is a plain value, which only the declared type shows to be new: `mark_literals`. An
-event names no classes at all. `decode_event` leaves it to msgspec, and takes apart only what that refuses.
+A value names its classes, so its reader finds the enum members and classes that it lacks by itself. A
+member of a `Literal` is a plain value, which only the declared type shows to be new: `mark_literals`.
 """
 
 from collections import abc
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import EnumType
 from operator import is_
 from typing import Any, Literal, get_args, get_origin
-
-import msgspec
 
 from mosaik.encoding.annotations import (
     annotations_within,
@@ -21,14 +17,8 @@ from mosaik.encoding.annotations import (
     class_in,
     union_members,
 )
-from mosaik.encoding.canonical import split_encoded
-from mosaik.encoding.codec import Codec
-from mosaik.encoding.conversion import enum_values
-from mosaik.encoding.records import build_model, build_object, is_model, is_record
-from mosaik.encoding.renaming import stored_key
-from mosaik.encoding.type_info import Record, cached_by_type, is_positional, type_info
-from mosaik.encoding.wire_type import allows_extra, extended, extra_type
-from mosaik.errors import CodecError
+from mosaik.encoding.records import is_record
+from mosaik.encoding.type_info import cached_by_type
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.values.shapes import ATOMS, shape_of
 
@@ -41,7 +31,7 @@ class Unknown:
     command cannot hold it.
 
     Attributes:
-        type_name: The name of the enum or class, or the tag of a struct in an event. Empty for a `Literal`.
+        type_name: The name of the enum or class. Empty for a `Literal`.
         value: The member's value, or a dict of the instance's fields.
     """
 
@@ -101,75 +91,3 @@ def mark_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
                     done[id(value)] = shape.build(empty, names, marked)
                 break
     return done.get(id(value), value)
-
-
-def decode_event(encoded: Any, of: Any) -> Any:
-    """Decode the value of an event. Raise `CodecError` unless it has this type or a later form of it."""
-    try:
-        return Codec[Any](extended(of), limit=len(encoded)).decode(encoded)
-    except CodecError as error:
-        try:
-            return _decode_newer(encoded, [*map(bare_type, union_members(bare_type(of)))])
-        except (CodecError, msgspec.MsgspecError, RecursionError, TypeError, ValueError):
-            raise error from error.__cause__
-
-
-def _decode_newer(encoded: Any, members: list[Any]) -> Any:
-    is_map, items = split_encoded(encoded)
-    unknown = None
-    for member in members:
-        cls = class_in(member)
-        if items is None:
-            value = msgspec.msgpack.decode(encoded)
-            is_enum = isinstance(member, EnumType)
-            known = [it.value for it in cls] if is_enum else get_args(member)
-            if (is_enum or cls is Literal) and type(value) in map(type, known):
-                return Unknown(cls.__name__ if is_enum else "", value)
-        elif is_record(cls):
-            info = type_info(extended(member))
-            if isinstance(info, Record) and is_positional(info) != is_map:
-                if not isinstance(value := _decode_record(member, info, items), Unknown):
-                    return value
-                unknown = value
-        elif get_args(member) and isinstance(cls, type) and issubclass(cls, abc.Mapping) == is_map:
-            parts = [*items[::2], *items[1::2]] if is_map else items
-            parts = [*map(decode_event, parts, _part_types(member, (), len(parts)))]
-            if is_map:
-                return dict(zip(parts[: len(parts) // 2], parts[len(parts) // 2 :], strict=True))
-            container: Any = cls if cls in (tuple, set, frozenset) else list
-            return container(parts)
-    if unknown is None:
-        raise ValueError("no member of the type has this form")
-    return unknown
-
-
-def _decode_record(of: Any, info: Record, items: list[Any]) -> Any:
-    """Decode a record without the fields that its class lacks, or an `Unknown` if it has another tag."""
-    cls, decode = class_in(of), msgspec.msgpack.decode
-    tag_field: Any = getattr(info, "tag_field", None)
-    if is_positional(info):
-        keys = [*([tag_field] if tag_field else []), *(stored_key(info, it) for it in info.fields)]
-        given = dict(zip(keys, items, strict=False))
-    else:
-        given = dict(zip(map(decode, items[::2]), items[1::2], strict=True))
-    if tag_field in given and (tag := decode(given.pop(tag_field))) != getattr(info, "tag", None):
-        return Unknown(str(tag), {name: decode(each) for name, each in given.items()})
-    encoded = {it.name: given.get(stored_key(info, it)) for it in info.fields}
-    values: dict[str, Any] = {}
-    for field in bound_fields(of):
-        if encoded[field.name] is not None:
-            values[field.name] = decode_event(encoded[field.name], field.annotation)
-        elif field.name in getattr(cls, "__required_keys__", encoded):
-            values[field.name] = field.fixed_default()
-    if issubclass(cls, msgspec.Struct | tuple | dict):
-        return class_in(of)(**values)
-    if not is_model(cls):
-        return build_object(cls, values)
-    extra = None
-    if allows_extra(cls):  # An event has them beside the declared fields.
-        of_extra = get_args(extra_type(cls))[1]
-        known = {it.stored_name for it in bound_fields(of)}
-        extra = {key: decode_event(it, of_extra) for key, it in given.items() if key not in known}
-    if cls.model_config.get("use_enum_values"):
-        values = enum_values(values)
-    return build_model(cls, values, {*values}, extra)

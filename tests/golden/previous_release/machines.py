@@ -75,7 +75,7 @@ async def notify(run: TaskRun, position: int) -> Any:
     return Ledger.mark_notified(position, SOURCE)
 
 
-class Ledger(Machine, name="ledger", tasks=[notify]):
+class Ledger(Machine, name="ledger", tasks=[notify], events=[Payment], rejections=[Declined]):
     """A command, timer or task that takes effect twice leaves a second row."""
 
     receipts: dict[int, Receipt] = {}

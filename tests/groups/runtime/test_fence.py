@@ -349,7 +349,7 @@ async def test_upgrade_that_extends_emitted_record_fences_no_member(cluster: Clu
         fields: list[Any] = [("size", int), ("note", Annotated[str, Since(2)], "")]
         order: Any = make_dataclass("Order", fields[:version], frozen=True)
 
-        class Shop(Machine, name="shop", version=version):
+        class Shop(Machine, name="shop", version=version, events=[order]):
             count: int = 0
 
             @command

@@ -8,7 +8,6 @@ from mosaik import IdempotencyConflict, Unknown
 from mosaik.errors import ConfigError
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.state_machine.protocol.state_machine import result_codec_of
-from mosaik.state_machine.values.result_codec import UnavailableResult
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
 from tests.groups.upgrades.test_calls import UNTIL_TIMER, rollout
@@ -126,9 +125,7 @@ def test_group_that_starts_with_a_tag_records_it() -> None:
 def test_result_does_not_become_another_class_with_its_fields() -> None:
     encoded = result_codec_of(OLD.Shop()).encode(OLD.Home("Rome"))
     codec = result_codec_of(UNMARKED.Shop())
-    assert isinstance(codec.decode(encoded), UnavailableResult)
-    assert codec.fallback is not None
-    assert codec.fallback.decode(encoded) == Unknown("Home", {"city": "Rome"})
+    assert codec.decode(encoded) == Unknown("Home", {"city": "Rome"})
 
 
 def test_result_with_the_former_name_of_a_stored_class_needs_another_tag() -> None:

@@ -8,9 +8,8 @@ import enum
 from collections import deque
 from dataclasses import make_dataclass
 from types import SimpleNamespace
-from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
-import msgspec
 import pydantic
 import pytest
 
@@ -18,10 +17,11 @@ from mosaik import Machine, Since, Unknown, command, query
 from mosaik.coordination import watch
 from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
-from mosaik.state_machine.values.unknown import decode_event, mark_literals
+from mosaik.state_machine.values.unknown import mark_literals
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 from tests.groups.upgrades.support import Nodes
+from tests.machines.machine.returned.shop import RENAMED, fee, shop
 
 
 def release(version: int) -> Any:
@@ -41,7 +41,7 @@ def release(version: int) -> Any:
     done, cancelled = (make_dataclass(name, [("id", int)]) for name in ("Done", "Cancelled"))
     outcome: Any = done | cancelled if is_new else done
 
-    class Queue(Machine, name="queue", version=version):
+    class Queue(Machine, name="queue", version=version, events=[job]):
         jobs: list[job] = []
 
         @command
@@ -97,6 +97,21 @@ async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields() ->
             await client.execute(OLD.Queue.submit(job))
 
 
+@pytest.mark.slow
+async def test_members_with_old_and_new_code_read_each_others_results(nodes: Nodes) -> None:
+    old, new = shop(), shop(*fee(5), *RENAMED)
+    await nodes.form(old(), old(), old())
+    leader, follower, _ = await nodes.by_role()
+    group = await follower.restart(new())
+    assert vars((await group.execute(new.pay(700))).result) == {
+        "number": 1,
+        "fee": 5,
+        "amount": 700,
+    }
+    await leader.group.transfer_leadership(follower.peer)
+    assert vars((await leader.group.execute(old.pay(700))).result) == {"number": 1, "total": 700}
+
+
 def test_marked_literal_in_a_model_needs_its_version() -> None:
     class Order(pydantic.BaseModel):
         speed: Literal["slow"] | Annotated[Literal["fast"], Since(2)] | None
@@ -132,46 +147,9 @@ class Model(pydantic.BaseModel):
     speed: Slow
 
 
-class Pair(NamedTuple):
-    speed: Slow
-
-
 class Typed(TypedDict):
     speed: Slow
     then: NotRequired[Slow | None]
-
-
-class Started(msgspec.Struct, tag=True, rename="upper", forbid_unknown_fields=True):
-    speed: Slow
-
-
-class Stopped(msgspec.Struct, tag=True):
-    pass
-
-
-@pytest.mark.parametrize(
-    ("of", "sent", "expected"),
-    [
-        (OLD.Kind | None, "sms", SMS),
-        (dict[OLD.Kind, set[Slow]], {"sms": ["slow", "fast"]}, {SMS: {"slow", FAST}}),
-        (tuple[int, Slow], [1, "fast"], (1, FAST)),
-        (Model, {"speed": "fast", "new": 1}, Model.model_construct(speed=FAST)),
-        (Pair, ["slow", "new"], Pair("slow")),
-        (Typed, {"speed": "fast", "then": "fast"}, {"speed": FAST, "then": FAST}),
-        (Stopped | Started, {"type": "Started", "SPEED": "slow", "NEW": 1}, Started("slow")),
-        (Started | Stopped, {"type": "Paused", "why": 1}, Unknown("Paused", {"why": 1})),
-    ],
-)
-def test_event_of_a_later_version_is_decoded(of: Any, sent: Any, expected: Any) -> None:
-    assert decode_event(msgspec.msgpack.encode(sent), of) == expected
-
-
-@pytest.mark.parametrize(
-    ("of", "sent"), [(OLD.Kind, 1), (Slow, None), (Model, {}), (Typed, {}), (list[int], ["a"])]
-)
-def test_event_of_another_type_is_an_error(of: Any, sent: Any) -> None:
-    with pytest.raises(CodecError):
-        decode_event(msgspec.msgpack.encode(sent), of)
 
 
 @pytest.mark.parametrize(

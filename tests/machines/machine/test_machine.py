@@ -40,7 +40,7 @@ class Taken(Rejected):
         self.booking = booking
 
 
-class Seats(Machine, name="seats"):
+class Seats(Machine, name="seats", rejections=[Taken]):
     taken: dict[str, Booking] = {}
 
     @command

@@ -40,7 +40,7 @@ class Account:
     token: str = ""
 
 
-class Bank(Machine, name="bank"):
+class Bank(Machine, name="bank", events=[Receipt]):
     accounts: dict[str, Account] = {}
 
     @command

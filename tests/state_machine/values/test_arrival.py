@@ -33,7 +33,6 @@ from mosaik.encoding.registered import CONVERTERS
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines import register_type
-from mosaik.state_machine.values.event_codec import EventDecoder, encode_event_value
 from mosaik.state_machine.values.shapes import shape_of
 from mosaik.testing import MachineHarness, check_machine
 from tests.client.member import member
@@ -165,7 +164,7 @@ def exactly(value: Any) -> Any:
 
 
 def store_of(of: Any) -> Any:
-    class Store(Machine, name="store"):
+    class Store(Machine, name="store", events=[of]):
         rows: dict[str, of] = {}
 
         @command
@@ -221,15 +220,15 @@ async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(name:
 @pytest.mark.parametrize(
     "value", [REPEATED, {"at": OFFSET, "all": [REPEATED], "n": 1}, {OFFSET: 1}]
 )
-def test_watcher_without_a_type_gets_a_datetime_with_its_zone(value: Any) -> None:
-    decoded = EventDecoder(Any).decode(encode_event_value(value))
-    assert decoded == value
-    assert sorted(repr(decoded)) == sorted(repr(value))  # The keys of an event are sorted.
+async def test_watcher_without_a_type_gets_a_datetime_with_its_zone(value: Any) -> None:
+    class Clock(Machine, name="clock"):
+        @command
+        def tick(self) -> None:
+            self.emit("tick", value)
 
-
-def test_watcher_without_a_type_gets_a_str_that_looks_like_a_datetime_as_a_str() -> None:
-    value = [clocks.write_clock(REPEATED), REPEATED]
-    assert exactly(EventDecoder(Any).decode(encode_event_value(value))) == exactly(value)
+    async with member(Clock()) as node:
+        await node.group.execute(Clock.tick())
+        assert exactly((await anext(watch(node.group, since=0))).value) == exactly(value)
 
 
 def test_datetime_in_any_is_refused_unless_it_is_in_utc() -> None:

@@ -243,7 +243,7 @@ class Late(Rejected):
         self.ticket = ticket
 
 
-class Shop(Machine, name="shop"):
+class Shop(Machine, name="shop", rejections=[Late]):
     current: dict[int, list[int]] = {}
     previous: dict[int, list[int]] = {}
     visits: defaultdict[str, list[int]] = defaultdict(list)

@@ -299,7 +299,8 @@ def test_default_that_an_instance_leaves_to_its_class_is_written() -> None:
     writer, reader = Release(old), Release(_price("USD"))
     assert [reader.read(writer, old()).currency for _ in range(2)] == ["EUR"] * 2
     assert writer.write(writer.read(writer, old())) == writer.write(old())
-    results, client = ResultCodec([old], omits_since=False), ResultCodec([_price("USD")])
+    results = ResultCodec((), classes=Classes([old], omits_since=False))
+    client = ResultCodec([_price("USD")])
     assert [client.decode(results.encode(old())).currency for _ in range(2)] == ["EUR"] * 2
 
 

@@ -35,7 +35,7 @@ class Pair:
     other: Vector | None = None
 
 
-class Sums(Machine, name="sums"):
+class Sums(Machine, name="sums", events=[Vector]):
     total: Vector = np.zeros(2)
     rows: dict[str, Vector] = {}
     pairs: dict[IPv4Address, Pair] = {}

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from enum import CONFORM, EJECT, Enum, Flag
 from functools import cached_property, reduce
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -34,7 +34,11 @@ from mosaik.machines.machine.declarations.annotations import (
 from mosaik.machines.machine.declarations.backfills import Backfill, BackfillMethod
 from mosaik.machines.machine.declarations.describe import Described, Signature, describe
 from mosaik.machines.machine.declarations.describe_wire import WireDescriber
-from mosaik.machines.machine.declarations.listed import Listed, require_describable
+from mosaik.machines.machine.declarations.listed import (
+    Listed,
+    require_describable,
+    spell_annotation,
+)
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.row_schema import RowSchema, bind
@@ -385,6 +389,24 @@ class Definition:
     def tags(self) -> Mapping[Any, str]:
         """The tag in the `description` of each class that a row, a result or an event can name."""
         return self.described(NEVER).tags
+
+    @property
+    def name(self) -> str:
+        """The name of the machine's class."""
+        return self._name
+
+    @property
+    def version(self) -> int:
+        """The newest version that this code implements."""
+        return self._version
+
+    def line_listing(self, keyword: Literal["events", "rejections"], cls: type) -> str:
+        """Return the class statement that adds a class to those of a keyword."""
+        listed = [*(self.events if keyword == "events" else self.rejections), cls]
+        names = ", ".join(map(spell_annotation, listed))
+        return (
+            f"class {self._name}({self.origin[0].__bases__[0].__name__}, ..., {keyword}=[{names}])"
+        )
 
     def drops(self, version: int) -> int:
         """Return the highest `retired_of` that a version deletes. `Retired()` counts as the newest."""

@@ -8,22 +8,11 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from mosaik.errors import CodecError
 from mosaik.state_machine.protocol.events import EventHistory
-from mosaik.state_machine.values.event_codec import encode_event_value
 
+#: The most bytes of events that a machine keeps. Each event names its classes and their fields.
+MAX_HISTORY_BYTES: Final = 16 << 20
 _MARK: Final = b"\0events"
-
-
-def encode_event(key: str, value: object) -> tuple[str, bytes]:
-    """Return an event as effects hold it, or raise `CodecError`."""
-    try:
-        return str.encode(key).decode(), encode_event_value(value)
-    except (NotImplementedError, OverflowError, TypeError, ValueError) as error:
-        raise CodecError(
-            f"the event {key!r:.100} cannot be encoded: {error}. Its key must be text, and its "
-            "value one that a command could take as an argument"
-        ) from error
 
 
 def snapshot_events(history: EventHistory) -> Iterator[bytes]:

@@ -1,5 +1,6 @@
 """The `events=` and `rejections=` of a machine's class statement."""
 
+import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple, TypeVar, cast, get_origin
 
@@ -46,6 +47,11 @@ def require_describable(rejection: type[Rejected]) -> None:
         require_supported(each.annotation, f"{name}.{each.name}", require_storable)
         if each.retired < NEVER and not each.has_default:
             raise ConfigError(f"{name}.{each.name} is retired, so give it a default")
+
+
+def spell_annotation(of: Any) -> str:
+    """Return a type as a module that has imported its classes would write it."""
+    return of.__name__ if isinstance(of, type) else re.sub(r"[\w.<>]+\.", "", str(of))
 
 
 def _items(owner: str, keyword: str, given: Any) -> tuple[Any, ...]:

@@ -86,7 +86,7 @@ def clear_marks(rows: Rows, schema: RowSchema, *, has_pending_arguments: bool) -
     defaults, stored = schema.defaults, schema.stored
     needed = set(map(attribute_mark, defaults.attributes.keys() - stored.attributes.keys()))
     for tag, fields in defaults.fields.items():
-        cls = stored.classes.get(tag, Class(ClassKind.RECORD))
+        cls = schema.in_force.classes.get(tag, Class(ClassKind.RECORD))
         needed.update(map(field_mark, fields.keys() - {*cls.fields, *cls.private}))
     if has_pending_arguments:
         needed.add(ARGUMENTS_MARK)

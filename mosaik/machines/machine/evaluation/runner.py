@@ -19,12 +19,11 @@ calls. They are converted to rows whenever rows are needed.
 """
 
 import threading
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import cached_property, partial
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple, cast
-from weakref import WeakSet
 
 from mosaik._util.validation import check_key
 from mosaik.errors import (
@@ -41,7 +40,11 @@ from mosaik.errors import (
 from mosaik.machines.machine.cells import HEADERS, is_own_cell
 from mosaik.machines.machine.declarations.defaults import OF_CODE
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
+from mosaik.machines.machine.declarations.emitter import (
+    MAX_HISTORY_BYTES,
+    restore_events,
+    snapshot_events,
+)
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.schedule import (
     CancelTimer,
@@ -92,6 +95,7 @@ from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.entries import scan
 from mosaik.machines.machine.indexes.keeper import IndexScope
 from mosaik.machines.machine.indexes.view import write_refusal
+from mosaik.machines.machine.returned.values import Returned
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.sweeps.backfills import new_backfill, visitor_of
@@ -108,7 +112,6 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.read_only import read_only_copy
-from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.state_machine.values.table import Table, set_key_type
 
 #: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
@@ -149,6 +152,7 @@ class Runner:
         self.commands = CommandsInForce(definition, self.record)
         #: Those of the schema before, if this node has applied one. Otherwise they allow all.
         self.earlier_commands = self.commands
+        self.returned = Returned(definition, self.record)
         self._workspace = Workspace(definition.state)
         #: The workspace of commands, which has the schema of that record.
         self._in_force = self._workspace
@@ -156,7 +160,7 @@ class Runner:
         #: From the next reset on, the pool for the rows, and the bytes for their decoded values.
         self.next_pool: PagePool | None = None
         self.decoded_limit: int | None = None
-        self.history: Final = EventHistory()
+        self.history: Final = EventHistory(max_bytes=MAX_HISTORY_BYTES)
         self.current: Final = _Current()
         self.settings: Final = SettingsGuard(machine, definition.stored_names, definition.local)
         #: Lets any thread fork the applied rows between two entries.
@@ -174,29 +178,12 @@ class Runner:
         self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
         self._plain: Final[dict[str, Any]] = {}
-        self._result_codecs: Final = WeakSet[ResultCodec]()
-        self._result_tags: tuple[Mapping[str, str], Mapping[str, str]] = {}, {}
         self._staged: Rows | None = None
         self._staged_events: Final[list[tuple[str, bytes]]] = []
 
-    @cached_property
-    def results(self) -> ResultCodec:
-        machine = self._machine
-        declared = machine.command_type, machine.query_type, machine.result_type
-        return self.bind_results(ResultCodec(declared, omits_since=False))
-
-    def bind_results(self, codec: ResultCodec) -> ResultCodec:
-        """Give a codec the tags of the record in force, now and whenever that changes."""
-        with self._changing:
-            self._result_codecs.add(codec)
-            codec.retag(*self._result_tags)
-        return codec
-
-    def _retag_results(self, schema: RowSchema) -> None:
-        with self._changing:
-            self._result_tags = schema.history.former_tags, schema.recorded_tags
-            for codec in self._result_codecs:
-                codec.retag(*self._result_tags)
+    def returned_under(self, record: MachineRecord | None) -> Returned:
+        """Do `Internals.returned`."""
+        return self.returned if record is None else Returned(self.definition, record)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
@@ -212,7 +199,7 @@ class Runner:
         self.record = record
         self.commands = CommandsInForce(self.definition, record)
         self.schema = schema = self.definition.row_schema(record)
-        self._retag_results(schema)
+        self.returned = Returned(self.definition, record)
         self._defaults = defaults = read_defaults(state, schema)
         self._has_pending_arguments = has_pending_arguments(record)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)
@@ -432,7 +419,7 @@ class Runner:
                 command.revert(error, site)
                 fired = command.changes
             effects = CommandEffects(
-                CommandStatus.FAILED, self.results.encode(site.mark(_failure(error))), fired
+                CommandStatus.FAILED, self.returned.logged.encode(site.mark(_failure(error))), fired
             )
             return Evaluated(effects, encode_effects(effects), error)
         finally:
@@ -456,7 +443,9 @@ class Runner:
             draft.rows.apply(changes := part.after_error(draft.rows, error, context.time_ms))
             if part.is_passing(draft.rows, error):
                 return _succeeded(None, changes)
-            failure = self.results.encode(self.site_of(error, context).mark(_failure(error)))
+            failure = self.returned.logged.encode(
+                self.site_of(error, context).mark(_failure(error))
+            )
             effects = CommandEffects(CommandStatus.FAILED, failure, changes)
             return Evaluated(effects, encode_effects(effects), error)
         draft.rows.apply(effects.changes)
@@ -513,6 +502,8 @@ class Runner:
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
             )
         require_not_retired(handler.method, version, has_caller=has_caller)
+        if has_caller and (field := self.returned.awaiting_retirement.get(command.__class__)):
+            raise AdditionNotInForce.of(f"its result needs the retirement of {field}")
         try:
             result = handler.run(self._machine, command)
             transaction.update_indexes(is_final=True)
@@ -521,7 +512,10 @@ class Runner:
             if isinstance(rejection, DuplicateKey) and not has_caller:
                 raise
             transaction.access.require_sound_verdict(rejection)
-            return CommandEffects(CommandStatus.REJECTED, self._encode_result(detach(rejection)))
+            copy = detach(rejection)
+            if not has_caller and not self.returned.logged.encode(copy):
+                copy = Rejected(text_of(rejection))  # No caller gets it, so it need not fail.
+            return CommandEffects(CommandStatus.REJECTED, self._encode_result(copy))
         except Exception as error:
             add_remedy(error)
             check()  # The command may have replaced the budget's error with its own.
@@ -540,8 +534,8 @@ class Runner:
         return CommandEffects(CommandStatus.SUCCEEDED, result, changes, transaction.events)
 
     def _encode_result(self, result: Any) -> bytes:
-        if not (encoded := self.results.encode(result)):
-            raise CodecError(self.results.describe_problem(result))
+        if not (encoded := self.returned.logged.encode(result)):
+            raise CodecError(self.returned.logged.describe_problem(result))
         return encoded
 
     def query(self, run: Callable[[Any, Any], Any], query: Any) -> Any:
@@ -595,7 +589,7 @@ class Runner:
             raise error
         if not isinstance(effects.result, bytes):
             return effects.result
-        result = self.results.decode(effects.result)
+        result = self.returned.codec.read(effects.result)
         if effects.status is CommandStatus.REJECTED:
             raise result
         return result
@@ -700,7 +694,7 @@ class Runner:
         else:
             rows = transaction.access.rows.fork()
             rows.apply(transaction.timers.changes() if transaction.timers else ())
-            history = EventHistory()
+            history = EventHistory(max_bytes=MAX_HISTORY_BYTES)
             history.clear(transaction.revision)
             for key, value in transaction.events:
                 history.append(key, value)

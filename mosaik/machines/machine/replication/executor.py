@@ -17,7 +17,6 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
 from mosaik.schema.calls.names import name_in
 from mosaik.state_machine.protocol.context import ApplyContext
-from mosaik.state_machine.protocol.state_machine import StateMachine, result_codec_of
 
 #: How the metrics name each `CommandStatus`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "deferred")
@@ -28,7 +27,6 @@ class EffectsExecutor(ReplicaExecutor):
 
     def __init__(
         self,
-        machine: StateMachine[Any, Any, Any],
         runner: Runner,
         sessions: SessionTable,
         counts: CommandCounts,
@@ -37,8 +35,6 @@ class EffectsExecutor(ReplicaExecutor):
         self._runner = runner
         self._parts = StagedParts(runner)
         self._counts = counts
-        # During a rollout, the leader's result may have fields that this code lacks.
-        self._codecs = (sessions.codec, result_codec_of(machine, across_versions=True))
         #: For each entry of the current chunk from `_first` on, its effects and what the metrics count.
         self._effects: tuple[bytes | None, ...] = ()
         self._outcomes: list[tuple[str, str] | None] = []
@@ -98,7 +94,7 @@ class EffectsExecutor(ReplicaExecutor):
             if type(result) is bytes:
                 if encoded is not None:
                     encoded[len(results)] = result
-                result = EncodedResult(result, index, self._codecs)
+                result = EncodedResult(result, index, self._runner.returned)
             results.append(result)
             if self._must_yield(until):
                 break

@@ -85,7 +85,7 @@ class EffectsKind:
     def create_executor(
         self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
     ) -> EffectsExecutor:
-        return EffectsExecutor(self.machine, self._runner, sessions, counts)
+        return EffectsExecutor(self._runner, sessions, counts)
 
     def join(
         self,

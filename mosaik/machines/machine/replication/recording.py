@@ -36,6 +36,7 @@ from mosaik.machines.machine.evaluation.recorded_defaults import (
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
+from mosaik.machines.machine.returned.defaults import returned_defaults
 from mosaik.primitives.machine_record import MachineRecord, has_room
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
 from mosaik.schema.calls.retired import deleted_parts, recorded_calls, recorded_trees
@@ -76,6 +77,9 @@ def successor(
         Defaults(attributes, defaults.fields),
         new.stored.attributes,
         [each for each in new.fields() if each.is_in_force and each.key in needed],
+    )
+    encoded = _with_fields(
+        encoded, returned_defaults(definition, previous, structure), old.defaults
     )
     calls, earlier = recorded_calls(previous), old.defaults.arguments
     arguments = {path: earlier[path] for path in earlier.keys() - calls.parts.keys()}
@@ -131,7 +135,7 @@ def _without_unused(
 ) -> RowSchema:
     """Return a record's schema without the defaults that are not in force and have no mark."""
     schema, calls = definition.row_schema(record), recorded_calls(record).parts
-    defaults, parts = schema.defaults, _parts_of(schema.stored)
+    defaults, parts = schema.defaults, _parts_of(schema.in_force)
     parts |= {("", name) for name in defaults.attributes if attribute_mark(name) in marks}
     for tag, fields in defaults.fields.items():
         parts |= {(tag, name) for name in fields if field_mark(name) in marks}
@@ -189,6 +193,17 @@ def _encoded(
         by_tag.setdefault(tag, {})[name] = value
     attributes = schema.defaults.attributes | _within_limit(attributes, defaults.attributes)
     return replace(schema.defaults, attributes=attributes, fields=by_tag)
+
+
+def _with_fields(
+    defaults: EncodedDefaults, values: Mapping[tuple[str, str], bytes], earlier: EncodedDefaults
+) -> EncodedDefaults:
+    """Return the defaults with those of some more fields. Those that were recorded `earlier` always fit."""
+    recorded = {(tag, name) for tag, each in earlier.fields.items() for name in each}
+    by_tag = {tag: dict(each) for tag, each in defaults.fields.items()}
+    for (tag, name), value in _within_limit(values, recorded).items():
+        by_tag.setdefault(tag, {})[name] = value
+    return replace(defaults, fields=by_tag)
 
 
 def _within_limit(values: Mapping[K, bytes], recorded: Collection[K]) -> dict[K, bytes]:

@@ -11,6 +11,7 @@ import pytest
 
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, IdempotencyConflict
+from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.machine import idempotency, session_table
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord, KeysFull
@@ -61,6 +62,13 @@ class Receipts(Machine, name="receipts"):
 encode = Codec[Any](Notes().command_type).encode
 
 
+def decoded(outcome: Any) -> Any:
+    """Return an outcome as its caller gets it."""
+    if isinstance(outcome, CachedResult) and isinstance(outcome.result, EncodedResult):
+        return CachedResult(outcome.applied_at, outcome.result.decode())
+    return outcome
+
+
 class Replica:
     """A machine and its table, which get the entries that a test makes up."""
 
@@ -76,7 +84,7 @@ class Replica:
         while len(results) < len(payloads):
             results += self._executor.apply(entries.part(len(results), 256), 1, until)
         self.index += len(payloads)
-        return results
+        return [*map(decoded, results)]
 
     def send(
         self,

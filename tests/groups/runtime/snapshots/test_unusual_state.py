@@ -65,9 +65,8 @@ async def test_client_receives_what_the_state_holds_as_results_and_events(tmp_pa
         join(network, Feed()),
         Client("test", bootstrap=network.addresses, key=KEY, machine=Feed()) as client,
     ):
-        with pytest.raises(CommandFailed, match="'total' cannot be encoded"):
-            await client.execute(Feed.add("lost", 64))
-        recent = (await client.execute(Feed.add("a"))).result
+        recent = (await client.execute(Feed.add("a", 64))).result
         assert (recent.maxlen, recent[0].used) == (2, 3)
         assert await client.query(Feed.newest()) == {"stock": recent[0], "names": ["a"]}
-        assert (await anext(watch(client, type=list[str], since=1))).value == ["a"]
+        events = watch(client, since=0)
+        assert [(await anext(events)).value for _ in range(2)] == [2**64, deque(["a"])]

@@ -40,7 +40,7 @@ def failure(replicas: Replicas, done: Evaluated) -> Any:
         [],
     )
     assert isinstance(done.effects.result, bytes)
-    return replicas.runner.results.decode(done.effects.result)
+    return replicas.runner.returned.codec.decode(done.effects.result)
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_effects_hold_only_what_the_command_changed(body: str, count: int) -> No
         ("raise ValueError('\\U0001f600' * 9999)", "ValueError: "),
         ("self.a[1] = object()", "It.a[value] cannot be saved"),
         ("self.c.append(self.a)", "one object is in both"),
-        ("self.emit('key', object())", "the event 'key' cannot be encoded"),
+        ("self.emit('key', object())", "the event 'key' cannot be saved"),
         ("self.a[1] = bytes(9000)", "has room for 8,000"),
         ("self.reset()", "cannot call reset()"),
     ],

@@ -1,0 +1,20 @@
+"""What a `Machine` returns: its results, events and rejections.
+
+Theory of operation
+-------------------
+These values outlive the code that wrote them. Clients and members with other code read them, the session
+table caches results, and a watch replays events. They are written as state is, so each names its class and
+its fields. Two rules keep an edit from changing one:
+
+* A writer names only the classes that the description has in that role, so the comparison sees every edit.
+* A reader fills a missing field only with the default that the log records for it. Any other gap is an error.
+
+A field is *pending* from the first member that has it until the record that puts it in force. No default is
+recorded yet, and a rollout must not stop the calls of new members. So the reader takes its own default, which
+is a constant and is the one that will be recorded.
+
+A field that is *retired* is no longer written. Its header says so, and later the history does, so
+older code never takes it for a field that the writer did not have yet.
+
+Each record has its own `Returned`, which never changes.
+"""

@@ -1,0 +1,172 @@
+"""The names of the classes in results and events, and the defaults that fill their gaps."""
+
+from collections.abc import Callable, Container, Iterable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.encoding.constant_defaults import constant_default
+from mosaik.encoding.records import (
+    UNVERSIONED,
+    RecordField,
+    fields_of,
+    is_record,
+)
+from mosaik.errors import Rejected
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.model import class_tag
+from mosaik.schema.recorded import read_record
+from mosaik.state_machine.values.classes import (
+    ANY_VALUE,
+    Classes,
+    Header,
+    Layout,
+    decode_header,
+    home_of,
+    name_of,
+    remember,
+)
+from mosaik.state_machine.values.rejections import rejection_fields
+from mosaik.state_machine.values.shapes import Names, UnsupportedValue
+from mosaik.state_machine.values.stream import Reader, unpack
+
+#: Among the fields of a header, it precedes the name of one that the writer has retired.
+RETIRED: Final = "-"
+
+
+def described_fields(cls: Any) -> tuple[RecordField, ...]:
+    """Return the fields of a record or the attributes of a rejection. Any other class has none."""
+    if issubclass(cls, Rejected):
+        return rejection_fields(cls)
+    return fields_of(cls) if is_record(cls) and not issubclass(cls, dict) else ()
+
+
+class Gaps:
+    """Judges the fields that this code has and a value lacks, while a record is in force."""
+
+    def __init__(self, definition: Definition, record: MachineRecord) -> None:
+        self.tags: Final = definition.tags
+        #: The record, with the tags of this code.
+        self.schema: Final = definition.row_schema(record)
+        self._is_recorded: Final = read_record(record).schema is not None
+        self._exists: Final = record.is_of_machine
+        self._version: Final = record.version if self._exists else definition.version
+
+    def is_retired(self, field: RecordField) -> bool:
+        """Return True if this code neither writes nor reads a field."""
+        return field.retired == UNVERSIONED or field.retired <= self._version
+
+    def is_in_force(self, cls: Any, field: RecordField) -> bool:
+        """Return True if the record has a field, so that other code may read it."""
+        known = self.schema.in_force.classes.get(self.tags[cls])
+        return bool(
+            self._is_recorded and known and field.stored_name in (*known.fields, *known.private)
+        )
+
+    def recorded_default(self, cls: Any, field: RecordField) -> bytes:
+        """Return the tokens of a field's default, or no bytes if the record has none."""
+        return self.schema.defaults.fields.get(self.tags.get(cls, ""), {}).get(
+            field.stored_name, b""
+        )
+
+    def lost_names(self, cls: Any) -> list[str]:
+        """Return the stored names of the fields that the group has retired."""
+        return self.schema.history.retired_fields.get(self.tags[cls], [])
+
+    def describe_lacking(self, cls: Any, field: RecordField, others: Iterable[str] = ()) -> str:
+        """Say why a value cannot do without a field, or return "" if a default stands for it.
+
+        `others` are the fields that the writer has and this code lacks, and those that it has retired.
+        """
+        if self.is_retired(field):
+            return ""
+        name, lost = f"{cls.__name__}.{field.name}", self.lost_names(cls)
+        is_lost = field.stored_name in lost and not self.is_in_force(cls, field)
+        if is_lost or RETIRED + field.stored_name in others:
+            return f"{name} is retired. Mark it with Retired() in this code too, or remove it"
+        is_known = self._exists and self.tags[cls] in self.schema.in_force.classes
+        if not is_known or self.is_in_force(cls, field):
+            if self.recorded_default(cls, field):
+                return ""
+            return f"it lacks {name}, for which no default is recorded"
+        for other in others:
+            if other not in lost and not other.startswith(RETIRED):
+                return (
+                    f"it lacks {name}, and has {other[:100]} instead. If that was renamed, write "
+                    f'`{field.name}: Annotated[TYPE, StoredAs("{other[:100]}")]`'
+                )
+        try:
+            constant_default(field)
+        except TypeError:
+            return f"it lacks {name}, which has no constant default"
+        return ""
+
+    def describe_unreadable(self, cls: Any) -> str:
+        """Say why this code cannot read the instances that the code in force writes, or return ""."""
+        if (known := self.schema.in_force.classes.get(self.tags[cls])) is None:
+            return ""
+        fields = described_fields(cls)
+        others = sorted(known.fields.keys() - {each.stored_name for each in fields})
+        lacking = (each for each in fields if not self.is_in_force(cls, each))
+        if not self._is_recorded:  # Then only the history is certain.
+            lacking = (each for each in fields if each.stored_name in self.lost_names(cls))
+        return next(filter(None, (self.describe_lacking(cls, it, others) for it in lacking)), "")
+
+
+class ReturnedClasses(Classes):
+    """Reads any class of the description, and writes those with the `writable` tags.
+
+    `advise` returns the remedy for a class that is not writable.
+    """
+
+    def __init__(self, gaps: Gaps, writable: Container[str], advise: Callable[[Any], str]) -> None:
+        super().__init__((), drop_factories=True, across_versions=True, omits_since=False)
+        self._gaps: Final = gaps
+        self._writable: Final = writable
+        self._advise: Final = advise
+        self._marked: Final[dict[object, bytes]] = {}
+        self.declared = dict.fromkeys(it for it in gaps.tags if not issubclass(it, Rejected))
+        self.retag(gaps.schema.history.former_tags, gaps.schema.recorded_tags)
+        self.default_of = self._default_of
+        for cls in self.declared:
+            for field in filter(gaps.is_retired, described_fields(cls)):
+                self.omitted.setdefault(cls, {})[field.name] = ANY_VALUE
+                self.skipped.add((cls, field.name))
+
+    def own_name(self, cls: Any) -> tuple[str, str]:
+        tag = self._gaps.tags.get(cls, "")
+        if tag not in self._writable or cls not in self.declared:
+            raise UnsupportedValue(self._advise(cls))
+        return name_of(cls), tag.removesuffix(class_tag(name_of(cls), "")).removesuffix(":")
+
+    def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
+        encoded = super().header(cls, names, omitted)
+        if omitted and encoded not in self._marked:
+            header = decode_header(encoded)
+            retired = (RETIRED + it.stored_name for it in fields_of(cls) if it.name in omitted)
+            marked = replace(header, fields=(*header.fields, *retired))
+            return remember(self._marked, encoded, msgspec.msgpack.encode(marked))  # type: ignore[no-any-return]
+        return self._marked.get(encoded, encoded)
+
+    def candidates(self, header: Header) -> list[Any]:
+        """A header has a module only if the writer has another class of that name. That one is no match."""
+        named, tag = super().candidates(header), class_tag(header.name, header.module)
+        exact = [cls for cls in named if self._gaps.tags[cls] == tag]
+        home = header.module.partition("[")[0]
+        return exact or [cls for cls in named if home in ("", home_of(cls).partition("[")[0])]
+
+    def _layout(self, header: Header) -> Layout:
+        layout = super()._layout(header)
+        for field in layout.added:
+            if problem := self._gaps.describe_lacking(layout.shape.cls, field, layout.removed):
+                raise UnsupportedValue(problem)
+        return layout
+
+    def _default_of(self, cls: Any, field: RecordField) -> Any:
+        if self._gaps.is_retired(field):
+            return field.fixed_default()
+        if encoded := self._gaps.recorded_default(cls, field):
+            return Reader(self).read(iter(unpack(encoded)))
+        return constant_default(field)

@@ -1,0 +1,178 @@
+"""`Returned`: how one machine's code writes and reads what it returns, while one record is in force."""
+
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import Any, Final, Literal, get_args
+
+from mosaik.encoding.annotations import (
+    annotations_within,
+    bare_type,
+    class_in,
+    union_members,
+)
+from mosaik.errors import AdditionNotInForce, CodecError, ConfigError
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.listed import spell_annotation
+from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
+from mosaik.machines.machine.returned.codec import ReturnedCodec
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.model import NAMED, Role, Type, tag_of
+from mosaik.state_machine.values.classes import declared_by
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.shapes import ATOMS
+from mosaik.state_machine.values.unknown import Unknown, mark_literals
+
+
+class Returned:
+    """Builds each part when it is first needed, because a node that starts may pass many records."""
+
+    def __init__(self, definition: Definition, record: MachineRecord) -> None:
+        self._definition: Final = definition
+        self._record: Final = record
+
+    @cached_property
+    def _gaps(self) -> Gaps:
+        return Gaps(self._definition, self._record)
+
+    def _codec(self, writable: set[str], advise: Callable[[Any], str]) -> ReturnedCodec:
+        classes = ReturnedClasses(self._gaps, writable, advise)
+        return ReturnedCodec(self._definition, self._gaps, classes)
+
+    def _tags_within(self, of: Type) -> set[str]:
+        return set(map(tag_of, self._definition.description.reachable([of]))) - {""}
+
+    # -- results and rejections ---------------------------------------------------------------------
+
+    @cached_property
+    def codec(self) -> ReturnedCodec:
+        """Decodes any result, and encodes those of queries."""
+        return self._codec(self._definition.description.tags_with(NAMED), _advise_annotation)
+
+    @cached_property
+    def logged(self) -> ReturnedCodec:
+        """Encodes the results of commands. The log holds them, so a query's class will not do."""
+        writable = self._definition.description.tags_with(Role.STORED | Role.RETURNED)
+        return self._codec(writable, _advise_annotation)
+
+    @cached_property
+    def unreadable(self) -> dict[type, str]:
+        """Why this code could not read the result of a call, by the class of the call."""
+        return self._problems_of_calls(self._unreadable_classes)
+
+    @cached_property
+    def _unreadable_classes(self) -> dict[str, str]:
+        gaps = self._gaps
+        return {tag: it for cls, tag in gaps.tags.items() if (it := gaps.describe_unreadable(cls))}
+
+    @cached_property
+    def awaiting_retirement(self) -> dict[type, str]:
+        """The field that a call's result would lack, although other members and clients may still read it."""
+        gaps = self._gaps
+        return self._problems_of_calls(
+            {
+                tag: f"{cls.__name__}.{field.name}"
+                for cls, tag in gaps.tags.items()
+                for field in described_fields(cls)
+                if gaps.is_retired(field) and gaps.is_in_force(cls, field)
+            }
+        )
+
+    def _problems_of_calls(self, by_tag: dict[str, str]) -> dict[type, str]:
+        definition, found = self._definition, dict[type, str]()
+        for cls, handler in (definition.commands | definition.queries).items() if by_tag else ():
+            call = definition.description.calls.get(handler.method.name)
+            if call and (tags := self._tags_within(call.result) & by_tag.keys()):
+                found[cls] = by_tag[min(tags)]
+        return found
+
+    # -- events -------------------------------------------------------------------------------------
+
+    @cached_property
+    def _events(self) -> ReturnedCodec:
+        definition = self._definition
+        listed = {definition.tags[cls] for cls in declared_by(definition.events)}
+        return self._codec(listed, self._advise_listing)
+
+    def _advise_listing(self, cls: Any) -> str:
+        line = self._definition.line_listing("events", cls)
+        return f"{cls.__name__} is not listed as an event; write `{line}`"
+
+    def encode_event(self, key: str, value: object) -> tuple[str, bytes]:
+        """Return an event as effects hold it, or raise `CodecError`."""
+        try:
+            key = str.encode(key).decode()
+        except (TypeError, ValueError) as error:
+            raise CodecError(f"the key of an event must be text, not {key!r:.100}") from error
+        if isinstance(value, BaseException):
+            raise CodecError(f"the event {key!r:.100} is an exception; emit its text or a record")
+        if type(value) not in ATOMS:
+            value = copy_value(value)  # The copy has real containers in place of views.
+        if not (encoded := self._events.encode(value)):
+            raise CodecError(self._events.describe_problem(value, f"the event {key!r:.100}"))
+        return key, encoded
+
+    def event_reader(self, of: Any) -> Callable[[bytes], Any]:
+        """Return what decodes the value of an event, and raises `CodecError` unless it has this type.
+
+        Raises:
+            ConfigError: The type has a class that the machine does not list.
+            AdditionNotInForce: This code cannot read the instances of such a class.
+        """
+        definition = self._definition
+        listed = {*declared_by(definition.events)}
+        for cls in declared_by([of]):
+            if not (derived := [each for each in listed if issubclass(each, cls)]):
+                raise ConfigError(self._advise_listing(cls))
+            for tag in {
+                *map(definition.tags.__getitem__, derived)
+            } & self._unreadable_classes.keys():
+                problem = self._unreadable_classes[tag]
+                raise AdditionNotInForce(f"this code cannot read the watch's events: {problem}")
+        candidates = definition.events if of is Any else (of,)
+        with_literals = [
+            member
+            for each in candidates
+            for member in (union_members(bare_type(each)) if of is Any else (each,))
+            if any(class_in(part) is Literal for _, part in annotations_within(member))
+            if of is not Any or class_in(member) in listed
+        ]
+        return partial(self._read_event, of, tuple(_classes_of(of)), with_literals)
+
+    def _read_event(
+        self, of: Any, classes: tuple[type, ...], with_literals: list[Any], encoded: bytes
+    ) -> Any:
+        value = self.codec.read(encoded)
+        if not isinstance(value, (*classes, Unknown)):
+            raise CodecError(
+                f"it is a {type(value).__name__}, but the watch has type={spell_annotation(of)}. Watch fewer "
+                "keys, or give it a union"
+            )
+        for each in with_literals:
+            value = mark_literals(value, each, {})
+        return value
+
+
+def _advise_annotation(cls: Any) -> str:
+    return (
+        f"the class {cls.__qualname__} is not declared; name it in the annotation, in a union if "
+        "there are several"
+    )
+
+
+def _classes_of(of: Any) -> list[type]:
+    """Return the classes of which a value of this type is an instance."""
+    classes: list[type] = []
+    for member in map(bare_type, union_members(bare_type(of))):
+        cls = class_in(member)
+        if cls is Literal:
+            classes += map(type, get_args(member))
+        elif member is None:
+            classes.append(type(None))
+        elif cls is Any or not isinstance(cls, type):
+            classes.append(object)
+        elif issubclass(cls, dict) and hasattr(cls, "__total__"):
+            classes.append(dict)
+        else:
+            generic = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
+            classes += (float, int) if cls is float else (generic or cls,)
+    return classes

@@ -1,0 +1,24 @@
+"""What groups, clients and watches need from `mosaik.machines.machine.returned`."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from mosaik.state_machine.values.result_codec import ResultCodec
+
+
+class ReturnedReader(Protocol):
+    """Reads the results and events of a `Machine` while one record is in force."""
+
+    @property
+    def codec(self) -> ResultCodec:
+        """Decodes any result, and encodes those of queries."""
+        ...
+
+    @property
+    def unreadable(self) -> Mapping[type, str]:
+        """Why this code could not read the result of a call, by the class of the call."""
+        ...
+
+    def event_reader(self, of: Any) -> Callable[[bytes], Any]:
+        """Return what decodes the value of an event, and checks that it has this type."""
+        ...
