@@ -58,7 +58,7 @@ class KeyType:
         exact: The classes whose instances need no conversion.
     """
 
-    __slots__ = ("_enums", "_is_strict", "_takes_values", "_tuples", "exact")
+    __slots__ = ("_enums", "_exact_items", "_is_strict", "_takes_values", "_tuples", "exact")
 
     def __init__(self, types: Iterable[Any], *, takes_values: bool = True) -> None:
         classes: set[Any] = set()
@@ -75,6 +75,12 @@ class KeyType:
             else:
                 classes.add(NoneType if cls is None else validated_class(cls) or cls)
         self.exact: Final = frozenset(classes)
+        #: The classes of the items of the commonest tuples, which need no conversion either.
+        self._exact_items = {
+            tuple(cls for it in each.items for cls in it.exact)
+            for each in self._tuples
+            if not each.is_variadic and all(len(it.exact) == 1 for it in each.items)
+        }
         self._enums = [cls for cls in classes if issubclass(cls, Enum)]
         self._takes_values = takes_values
         self._is_strict = True
@@ -97,10 +103,14 @@ class KeyType:
 
     def key(self, key: Any) -> Any:
         """Return a key to store, or raise `TypeError`."""
+        if key.__class__ is tuple and (*map(type, key),) in self._exact_items:
+            return key
         return self._require(key, self._convert(key, is_bound=False), "the key ")
 
     def bound(self, bound: Any, name: str = "the key ") -> Any:
         """Return what to compare the keys with, or raise a `TypeError` that starts with `name`."""
+        if bound.__class__ is tuple and (*map(type, bound),) in self._exact_items:
+            return bound
         return self._require(bound, self._convert(bound, is_bound=True), name)
 
     def has_place(self, key: Any, place: bytes) -> bool:

@@ -136,6 +136,27 @@ def test_text_that_is_no_member_keeps_the_old_schema_until_it_is_replaced(count:
     assert len(harness.machine.by) == count
 
 
+PUT: Final = (
+    "    @query\n",
+    "    @command\n    def put(self, key: str, order: Order) -> Order:\n"
+    "        self.orders[key] = order\n        return order\n\n    @query\n",
+)
+
+
+def test_class_that_is_also_passed_and_returned_needs_one_release() -> None:
+    harness: Harness = MachineHarness(code("str", KIND, BY_KIND, PUT))
+    for key in "shop", "fax":
+        run(harness, f"self.schedule(Shop.put('a', Order(1, {key!r})), after=1, key={key!r})")
+    with pytest.raises(ConfigError, match="the timer 'fax' holds"):
+        harness.restart(code("Kind", KIND, BY_KIND, PUT, TABLE))
+    run(harness, "self.cancel('fax')")
+    harness.upgrade()
+    harness.advance(2)
+    assert read(harness, "[*self.orders.range()], self.by['shop', 'a']") == (
+        "([('a', Order(cents=1, kind=<Kind.SHOP: 'shop'>))], 'a')"
+    )
+
+
 def test_member_is_not_stored_as_text_where_new_code_allows_both() -> None:
     harness = with_rows(code("str", KIND, field("other: str = ''")), 1)
     harness.restart(code("Kind", KIND, field("other: str | Kind = ''")), rollout=True)

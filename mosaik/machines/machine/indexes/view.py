@@ -6,6 +6,7 @@ from typing import Any, NoReturn
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.views.elements import ITEMS, Elements
 from mosaik.machines.machine.views.mappings import TableView
+from mosaik.state_machine.values.keys import TIMES
 
 
 def write_refusal(where: str) -> ConfigError:
@@ -39,6 +40,10 @@ class IndexView(TableView):
     def range(self, **conditions: Any) -> Iterator[tuple[Any, Any]]:
         self._refresh()
         return super().range(**conditions)
+
+    def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
+        """Each entry has the declared type, which only leaves open whether a time is naive."""
+        return super()._incomparable(before, kind) if kind in TIMES else []
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         return self._elements.frozen().iterate(ITEMS, reverse, "", low, high)
