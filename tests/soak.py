@@ -232,6 +232,11 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         "ten minutes of faults while each member runs other code", 1, _campaign("mixed_code")
     ),
     "tasks": SoakPart("ten minutes of faults while tasks call a server", 1, _campaign("tasks")),
+    "backups": SoakPart(
+        "20 leaders killed and other faults while they ship to S3, with 20 restores",
+        1,
+        _campaign("backups"),
+    ),
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted",
         20,
