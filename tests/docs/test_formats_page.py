@@ -18,6 +18,8 @@ from mosaik.primitives import entry, hard_state, membership, peer, run
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.storage.backends.sql_tables.schema import REVISIONS
 from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.continuous.names import CONTINUOUS_FORMAT
+from mosaik.storage.backup.continuous.run_format import RunHeader
 from mosaik.storage.data_dir import manifest
 from mosaik.storage.snapshots import format as snapshot
 from mosaik.storage.store.format import metadata, watermark
@@ -57,6 +59,7 @@ def test_page_has_the_number_of_each_stored_format() -> None:
         "Snapshot layout": contents.LAYOUT,
         "Row checkpoint": row_files._FORMAT,
         "Backup": backup.BACKUP_FORMAT,
+        "Continuous backup": CONTINUOUS_FORMAT,
         "Recovery plan": plan._VERSION,
         "Schema file": schema_file.FORMAT,
         "Credential": CREDENTIAL_MARK.removeprefix("mosaik-credential-").removesuffix("."),
@@ -91,6 +94,7 @@ def test_page_has_the_fields_of_each_record_in_their_order() -> None:
         CommandEffects,
         backup.BackupHeader,
         backup.LogHeader,
+        RunHeader,
     ]
     assert table("Record") == {
         each.__name__: ", ".join(getattr(each, "__struct_fields__", None) or each._fields)

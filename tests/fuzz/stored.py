@@ -50,6 +50,7 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sqlite import wal as sqlite_wal
 from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.continuous.run_format import RunDecoder, RunEncoder, RunHeader
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format import metadata, segments, watermark
@@ -331,6 +332,17 @@ def backups() -> Iterator[bytes]:
     yield result
 
 
+def shipped_run(data: bytes) -> None:
+    decoder = RunDecoder()
+    for content in [*decoder.feed(data), *decoder.finish()]:
+        assert isinstance(content, RunHeader) or split_sealed(join_sealed(content)) == content
+
+
+def shipped_runs() -> Iterator[bytes]:
+    encoder, entry = RunEncoder(), seal(EntryKind.COMMAND, 2, 1, 1000, b"\x01", 0)
+    yield encoder.start(RunHeader(bytes(32), bytes(32))) + encoder.entries([entry])
+
+
 # -- snapshots -------------------------------------------------------------------------------------
 
 
@@ -472,6 +484,9 @@ TARGETS: Final = {
         backups,
         (restore, restore_resealed),
         ("mosaik.storage.backup.format", "mosaik.primitives.entry"),
+    ),
+    "shipped-run": Target(
+        shipped_runs, (shipped_run,), ("mosaik.storage.backup.continuous.run_format",)
     ),
     "snapshot": Target(
         snapshot_files,

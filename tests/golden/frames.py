@@ -28,6 +28,7 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.run import join_runs, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
 from mosaik.state_machine.protocol.events import Item
+from mosaik.storage.backup.continuous.names import BackupObject, Chain
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Ticket
 from mosaik.transport.badges import Badges
@@ -152,6 +153,12 @@ def _entries() -> _Samples:
     yield "effects", with_effects(b"effects", wrap(keyed, b"payload"))
 
 
+def _backup_names() -> Iterator[str]:
+    for key, is_base in (("", True), ("c" * 16, False)):
+        stored = BackupObject(Chain("a" * 16, "b" * 16, key), 1, 2, 3, 4, 5, 6, is_base)
+        yield f"backup object: {stored.name}"
+
+
 def list_frames() -> list[str]:
     """Return the labels in the library's source, and the samples."""
 
@@ -160,4 +167,4 @@ def list_frames() -> list[str]:
         return [f"{name}: {data.hex()}" for part in parts for name, data in part]
 
     source = "".join(Path(str(module.__file__)).read_text() for module in library_modules())
-    return [*sorted(set(_LABEL.findall(source))), *asyncio.run(in_loop())]
+    return [*sorted(set(_LABEL.findall(source))), *asyncio.run(in_loop()), *_backup_names()]

@@ -29,6 +29,7 @@ from mosaik import (
 )
 from mosaik.cli import main as mosaik
 from mosaik.collections import Dict, OpenOptions, PriorityQueue, Vec
+from mosaik.config import BackupSection, Config
 from mosaik.coordination import KV, watch
 from mosaik.errors import CommandFailed
 from mosaik.groups.credential import Credential
@@ -39,6 +40,7 @@ __all__ = [
     "VARIANTS",
     "Shop",
     "check_node",
+    "continuous_url",
     "encryption_options",
     "record_node",
     "restore_node",
@@ -107,12 +109,17 @@ def write_keys(directory: Path) -> None:
 
 
 @asynccontextmanager
-async def _running(keys: Path, data_dir: Path, variant: str) -> AsyncGenerator[_Node]:
+async def _running(
+    keys: Path, data_dir: Path, variant: str, backup_url: str | None = None
+) -> AsyncGenerator[_Node]:
     key = GroupKey.from_file(keys / "group.key")
     encryption = (
         EncryptionKey.from_file(keys / "encryption.key") if variant == "encrypted" else None
     )
-    async with Network("golden", data_dir=data_dir, encryption_key=encryption) as network:
+    config = Config(backup=BackupSection(url=backup_url))
+    async with Network(
+        "golden", data_dir=data_dir, encryption_key=encryption, config=config
+    ) as network:
 
         def join(key: GroupKey, machine: Any) -> Group[Any, Any, Any]:
             builder = network.groups().with_key(key).with_consensus_config(_ALONE)
@@ -145,8 +152,9 @@ def _client(node: _Node, keys: Path) -> Client[Any, Any, Any]:
 
 
 async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
-    """Create a node's data directory, and return the ids of its groups."""
-    async with _running(keys, data_dir, variant) as node, _client(node, keys) as client:
+    """Create a node's data directory and its continuous backup, and return the ids of its groups."""
+    url = continuous_url(variant)
+    async with _running(keys, data_dir, variant, url) as node, _client(node, keys) as client:
         await node.store.upgrade()
         await KV(node.store).set_history(max_events=_HISTORY_EVENTS)
         for number, stage in enumerate(_STAGES):
@@ -162,8 +170,19 @@ async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
             if stage == "in the snapshot":
                 for group in node.groups:
                     await group.snapshot()
+                    await _wait_for_base(group)  # So the next stage is shipped as a run.
         await KV(node.store).set_history(max_bytes=_HISTORY_BYTES)
         return [group.id.hex() for group in node.groups]
+
+
+async def _wait_for_base(group: Group[Any, Any, Any]) -> None:
+    while not ((backup := (await group.inspect()).backup) and backup.recovery_index):
+        await asyncio.sleep(0.05)
+
+
+def continuous_url(variant: str) -> str:
+    """Return the URL of a node's continuous backup in the working directory."""
+    return Path(f"{variant}.continuous").absolute().as_uri()
 
 
 def encryption_options(variant: str) -> list[str]:
@@ -171,9 +190,9 @@ def encryption_options(variant: str) -> list[str]:
     return ["--encryption-key-file", "keys/encryption.key"] if variant == "encrypted" else []
 
 
-def restore_node(variant: str) -> None:
+def restore_node(variant: str, backup: str) -> None:
     """Restore a backup in the working directory to ``restored``, with a new cluster for each group."""
-    command = ["log", "restore", f"{variant}.backup", "sqlite", "--data-dir", "restored"]
+    command = ["log", "restore", backup, "sqlite", "--data-dir", "restored"]
     for group in Path("groups").read_text().split():
         command += ["--group", group]
     assert mosaik([*command, "--new-cluster", "--yes", *encryption_options(variant)]) == 0

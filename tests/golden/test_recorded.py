@@ -14,7 +14,7 @@ from tests.golden import RECORDED, RELEASE, unpack
 from tests.golden.background import check_background
 from tests.golden.large_tables import RowPlace, check_large_tables
 from tests.golden.messages import codecs, library_modules, show
-from tests.golden.nodes import VARIANTS, check_node, restore_node
+from tests.golden.nodes import VARIANTS, check_node, continuous_url, restore_node
 from tests.golden.record import LISTINGS
 
 #: Every recorded release, and this one even if it has yet to be recorded. The data of 0.12 is refused.
@@ -75,8 +75,9 @@ def test_recorded_node_starts_with_its_state(variant: str) -> None:
 @pytest.mark.slow_variants
 @pytest.mark.usefixtures("unpacked")
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_recorded_backup_restores_its_state(variant: str) -> None:
-    restore_node(variant)
+@pytest.mark.parametrize("kind", ["file", "continuous"])
+def test_recorded_backup_restores_its_state(variant: str, kind: str) -> None:
+    restore_node(variant, f"{variant}.backup" if kind == "file" else continuous_url(variant))
     asyncio.run(check_node(Path("keys"), Path("restored"), variant, is_new_cluster=True))
 
 
