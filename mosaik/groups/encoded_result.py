@@ -16,9 +16,9 @@ class EncodedResult(msgspec.Struct, frozen=True, gc=False):
     index: int
     returned: ReturnedReader
 
-    def decode(self) -> Any:
+    def decode(self, command: object) -> Any:
         """Return the result, or a `ResultUnavailable` if this code cannot read it."""
         try:
-            return self.returned.codec.read(self.encoded)
+            return self.returned.read_result(self.encoded, command)
         except CodecError as error:
             return result_unreadable(self.index, f"this code cannot read its result: {error}")

@@ -12,6 +12,7 @@ from mosaik.schema.model import (
     ClassKind,
     Constant,
     Container,
+    Role,
     Schema,
     Type,
     tag_of,
@@ -70,20 +71,34 @@ def new_tables(old: Schema, new: Schema) -> set[str]:
     }
 
 
-def converted_attributes(old: Schema, new: Schema) -> set[str]:
-    """Name the attributes that may hold a value to convert."""
+def _converts(before: Type, after: Type, new: Schema) -> bool:
+    places = converted_places(before, after) if before != after else ()
+    return any(convertible(uncovered(one, other), other, new) for _, one, other in places)
 
-    def converts(before: Type, after: Type) -> bool:
-        places = converted_places(before, after) if before != after else ()
-        return any(convertible(uncovered(one, other), other, new) for _, one, other in places)
 
-    tags = {
+def _converted_classes(old: Schema, new: Schema) -> set[str]:
+    return {
         tag
         for tag in old.classes.keys() & new.classes.keys()
         for name, field in old.classes[tag].fields.items()
         if name in new.classes[tag].fields
-        if converts(field.type, new.classes[tag].fields[name].type)
+        if _converts(field.type, new.classes[tag].fields[name].type, new)
     }
+
+
+def converts_returned(old: Schema, new: Schema) -> bool:
+    """Return True if a result, an event or a rejection of one schema may need a conversion to the other."""
+    results = [
+        (it.result, new.calls[name].result) for name, it in old.calls.items() if name in new.calls
+    ]
+    if any(_converts(before, after, new) for before, after in [*results, (old.events, new.events)]):
+        return True
+    return bool(_converted_classes(old, new) & new.tags_with(Role.RETURNED | Role.QUERY_RETURNED))
+
+
+def converted_attributes(old: Schema, new: Schema) -> set[str]:
+    """Name the attributes that may hold a value to convert."""
+    tags = _converted_classes(old, new)
     names: set[str] = set()
     for name, before in old.attributes.items():
         after = new.attributes.get(name)
@@ -91,6 +106,10 @@ def converted_attributes(old: Schema, new: Schema) -> set[str]:
             continue
         within = old.reachable([before.type]) if tags else set[Alternative]()
         # `Any` may hold an instance of each class.
-        if converts(before.type, after.type) or ANY in within or tags & {*map(tag_of, within)}:
+        if (
+            _converts(before.type, after.type, new)
+            or ANY in within
+            or tags & {*map(tag_of, within)}
+        ):
             names.add(name)
     return names

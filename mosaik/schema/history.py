@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from mosaik.schema.conversions import converts_returned
 from mosaik.schema.model import ClassKind, Role, Schema
 from mosaik.schema.node import Node
 from mosaik.schema.wire import DeletedParts
@@ -21,6 +22,7 @@ class History(Node, frozen=True):
         removed_classes: The fields that each had.
         removed_members: Their values, by the tag of the enum and their name.
         retired_fields: The stored names that each class has lost, by its tag. Older clients still have them.
+        has_converted: Whether earlier results or events may have a type that has since been converted.
         deleted_arguments: The retired parts of calls that the code has deleted; see `calls.retired`.
     """
 
@@ -29,6 +31,7 @@ class History(Node, frozen=True):
     removed_members: dict[str, dict[str, str]] = {}
     retired_fields: dict[str, list[str]] = {}
     deleted_arguments: DeletedParts = {}
+    has_converted: bool = False
 
     def after(self, old: Schema, new: Schema) -> History:
         """Return the history once one schema has replaced another. Both have the same tags."""
@@ -54,5 +57,9 @@ class History(Node, frozen=True):
         }
         retired = {tag: each for tag, each in retired.items() if each}
         return replace(
-            self, removed_classes=classes, removed_members=members, retired_fields=retired
+            self,
+            removed_classes=classes,
+            removed_members=members,
+            retired_fields=retired,
+            has_converted=self.has_converted or converts_returned(old, new),
         )

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import chain, repeat
 from typing import Any, Final, cast
 
 from mosaik import errors
@@ -85,10 +86,15 @@ class OutcomeCodec:
         A `CodecError` takes the place of one that cannot be decoded.
         """
         results: list[Any] = []
-        for item in items:
+        requests, returned = list(requests), self.returned
+        for item, request in zip(items, chain(requests, repeat(None)), strict=False):
             try:
-                is_encoded = type(item) is bytes
-                results.append((self._plain or self._results).read(item) if is_encoded else item)
+                if type(item) is not bytes:
+                    results.append(item)
+                elif returned is None:
+                    results.append(self._results.read(item))
+                else:
+                    results.append(returned.read_result(item, request))
             except CodecError as error:
                 results.append(
                     CodecError(f"the client cannot decode the result: {error}. {_REMEDY}")

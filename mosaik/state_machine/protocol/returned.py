@@ -19,6 +19,10 @@ class ReturnedReader(Protocol):
         """Why this code could not read the result of a call, by the class of the call."""
         ...
 
+    def read_result(self, encoded: bytes, call: object) -> Any:
+        """Decode the result or the rejection of a call, with the types of this code."""
+        ...
+
     def event_reader(self, of: Any) -> Callable[[bytes], Any]:
         """Return what decodes the value of an event, and checks that it has this type."""
         ...

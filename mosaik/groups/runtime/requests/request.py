@@ -225,10 +225,13 @@ def resolve_each(request: Request, outcomes: Outcomes) -> None:
             if not pending.done():
                 pending.set_exception(error([command]))
         return
-    for pending, applied, result in zip(futures, applied_from(first), results, strict=False):
+    commands = request.commands[start:stop]
+    for pending, applied, result, command in zip(
+        futures, applied_from(first), results, commands, strict=False
+    ):
         if pending.done():
             continue
-        value = result.decode() if type(result) is EncodedResult else result
+        value = result.decode(command) if type(result) is EncodedResult else result
         if type(value) not in ATOMS and isinstance(value, _REFUSALS):
             pending.set_exception(value)
         else:
@@ -245,7 +248,10 @@ def resolve_whole(*, many: bool) -> Callable[[Request, Outcomes], None]:
 
     def report(request: Request, outcomes: Outcomes) -> None:
         pending, last = request.futures[0], outcomes.first + outcomes.stop - outcomes.start - 1
-        results.extend(it.decode() if type(it) is EncodedResult else it for it in outcomes.results)
+        pairs = zip(
+            outcomes.results, request.commands[outcomes.start : outcomes.stop], strict=False
+        )
+        results.extend(it.decode(call) if type(it) is EncodedResult else it for it, call in pairs)
         if pending.done() or outcomes.stop < len(request.payloads):
             return
         if outcomes.error is not None:

@@ -9,6 +9,8 @@ works in both directions, which a release with such an edit needs in turn:
    converts back what it writes. So all members work on the same rows, and can roll back.
 2. The `Transition` to its schema converts all rows.
 
+Results and events are never rewritten, so their reader converts them to its own types.
+
 A value that cannot be converted stays as it is, and `Difference` reports it.
 """
 
@@ -42,6 +44,7 @@ from mosaik.schema.model import (
     DICT_KINDS,
     Alternative,
     ClassKind,
+    Constant,
     Container,
     EnumValue,
     Options,
@@ -56,14 +59,20 @@ from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.shapes import Names, shape_of
 from mosaik.state_machine.values.table import Table
+from mosaik.state_machine.values.unknown import Unknown
 
 _ANYTHING: Final[Type] = (ANY,)
 
 
 class Converter:
-    """Converts values to the types of `schema`. `tags` has the tag of each class of this code."""
+    """Converts values to the types of `schema`. `tags` has the tag of each class of this code.
+
+    Attributes:
+        text_enums: The names of the text enums that only other code has. Their members are `Unknown`.
+    """
 
     def __init__(self, schema: Schema, tags: Mapping[Any, str]) -> None:
+        self.text_enums: Final[set[str]] = set()
         self._schema = schema
         self._tags = tags
         self._classes = {tag: cls for cls, tag in tags.items()}
@@ -108,13 +117,13 @@ class Converter:
 
     def _cell(self, name: str, cell: Cell, of: Type, access: Access) -> Cell:
         """Return the very same cell if its value needs no conversion."""
-        walk = _Walk(self._schema, self._tags, self._classes)
+        walk = _Walk(self._schema, self._tags, self._classes, self.text_enums)
         converted = walk.convert(access.decode(cell, name, shared=False), of)
         return access.encode(converted, name) if walk.has_converted else cell
 
     def value(self, value: Any, of: Type) -> Any:
         """Convert a value, which may modify it."""
-        return _Walk(self._schema, self._tags, self._classes).convert(value, of)
+        return _Walk(self._schema, self._tags, self._classes, self.text_enums).convert(value, of)
 
 
 class PendingConversion:
@@ -176,7 +185,14 @@ class PendingConversion:
 class _Walk:
     """The conversion of one value, whose parts may be shared or cyclic."""
 
-    def __init__(self, schema: Schema, tags: Mapping[Any, str], classes: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        schema: Schema,
+        tags: Mapping[Any, str],
+        classes: Mapping[str, Any],
+        text_enums: set[str],
+    ) -> None:
+        self._text_enums = text_enums
         self._schema = schema
         self._tags = tags
         self._classes = classes
@@ -187,6 +203,9 @@ class _Walk:
     def convert(self, value: Any, of: Type) -> Any:
         if isinstance(value, str):
             converted = value if ANY in of else self._text(value, of)
+        elif type(value) is Unknown and value.type_name in self._text_enums:
+            (text,) = value.value.values()
+            converted = text if _allows_text(of, text) else value
         elif (shape := shape_of(value.__class__)) is None or shape.is_scalar:
             return value
         elif id(value) in self._seen:
@@ -210,7 +229,7 @@ class _Walk:
         if isinstance(text, Enum):
             is_allowed = self._tags.get(type(text)) in map(tag_of, of)
             return text if is_allowed or not any(map(is_text, of)) else str.__str__(text)
-        if "str" in of or any(is_text(it) and getattr(it, "value", "") == repr(text) for it in of):
+        if _allows_text(of, text):
             return text
         for each in of:
             if is_text_enum(self._schema, each) and EnumValue(tag := tag_of(each)) not in of:
@@ -254,6 +273,10 @@ class _Walk:
     def _field(self, records: list[Reference], name: str) -> Type:
         fields = ((self._schema.classes[it.name].fields.get(name), it) for it in records)
         return _union(bound_type(field.type, it.arguments) for field, it in fields if field)
+
+
+def _allows_text(of: Type, text: str) -> bool:
+    return "str" in of or Constant("str", repr(text)) in of
 
 
 def _containers(of: Type, kind: str | None, length: int | None = None) -> list[Container]:

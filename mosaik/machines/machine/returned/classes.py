@@ -1,6 +1,8 @@
 """The names of the classes in results and events, and the defaults that fill their gaps."""
 
 from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
+from enum import Enum
 from typing import Any, Final
 
 import msgspec
@@ -15,8 +17,10 @@ from mosaik.encoding.records import (
 )
 from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.evaluation.conversion import Converter
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.model import class_tag
+from mosaik.schema.conversions import converts_returned, is_table
+from mosaik.schema.model import Type, class_tag
 from mosaik.schema.recorded import read_record
 from mosaik.state_machine.values.classes import (
     ANY_VALUE,
@@ -34,6 +38,8 @@ from mosaik.state_machine.values.stream import Reader, unpack
 
 #: Among the fields of a header, it precedes the name of one that the writer has retired.
 RETIRED: Final = "-"
+#: The last field in the header of an enum whose members are texts. Code that declares `str` reads the text.
+_IS_TEXT: Final = "@str"
 
 
 def described_fields(cls: Any) -> tuple[RecordField, ...]:
@@ -44,7 +50,12 @@ def described_fields(cls: Any) -> tuple[RecordField, ...]:
 
 
 class Gaps:
-    """Judges the fields that this code has and a value lacks, while a record is in force."""
+    """Judges the fields that this code has and a value lacks, while a record is in force.
+
+    Attributes:
+        may_convert: Whether other code may have written text for a member, a dict for a table, or the
+            reverse. Until then, no value is walked.
+    """
 
     def __init__(self, definition: Definition, record: MachineRecord) -> None:
         self.tags: Final = definition.tags
@@ -53,6 +64,37 @@ class Gaps:
         self._is_recorded: Final = read_record(record).schema is not None
         self._exists: Final = record.is_of_machine
         self._version: Final = record.version if self._exists else definition.version
+        own = definition.description
+        self._converter: Final = Converter(own, self.tags)
+        self._returns_tables: Final = any(
+            map(
+                is_table,
+                own.reachable(
+                    [own.events, own.rejections, *(it.result for it in own.calls.values())]
+                ),
+            )
+        )
+        recorded = self.schema.in_force
+        self.may_convert = (
+            self.schema.history.has_converted
+            or converts_returned(recorded, own)
+            or converts_returned(own, recorded)
+        )
+
+    def notice(self, header: Header, *, is_declared: bool) -> None:
+        """Learn from the header of a value that its writer has converted a type, even before the record."""
+        if not is_declared and _IS_TEXT in header.fields:
+            self._converter.text_enums.add(header.name)
+            self.may_convert = True
+        elif (header.name, header.module) == ("Table", ".") and not self._returns_tables:
+            self.may_convert = True
+
+    def converted(self, value: Any, of: Type) -> Any:
+        """Give a value that was just decoded the types of this code; see `Converter`."""
+        if self.may_convert:
+            with suppress(RecursionError):  # A value that is nested so deeply stays as it is.
+                return self._converter.value(value, of)
+        return value
 
     def is_retired(self, field: RecordField) -> bool:
         """Return True if this code neither writes nor reads a field."""
@@ -143,10 +185,13 @@ class ReturnedClasses(Classes):
 
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
         encoded = super().header(cls, names, omitted)
-        if omitted and encoded not in self._marked:
+        if (omitted or issubclass(cls, str)) and encoded not in self._marked:
             header = decode_header(encoded)
-            retired = (RETIRED + it.stored_name for it in fields_of(cls) if it.name in omitted)
-            marked = replace(header, fields=(*header.fields, *retired))
+            retired = (
+                RETIRED + it.stored_name for it in described_fields(cls) if it.name in omitted
+            )
+            marks = [_IS_TEXT] if issubclass(cls, Enum) else retired
+            marked = replace(header, fields=(*header.fields, *marks))
             return remember(self._marked, encoded, msgspec.msgpack.encode(marked))  # type: ignore[no-any-return]
         return self._marked.get(encoded, encoded)
 
@@ -159,6 +204,7 @@ class ReturnedClasses(Classes):
 
     def _layout(self, header: Header) -> Layout:
         layout = super()._layout(header)
+        self._gaps.notice(header, is_declared=isinstance(layout.shape.cls, type))
         for field in layout.added:
             if problem := self._gaps.describe_lacking(layout.shape.cls, field, layout.removed):
                 raise UnsupportedValue(problem)

@@ -138,7 +138,9 @@ class ReturnedCodec(ResultCodec):
                     raise CodecError(problem)
                 values[field.name] = copy_value(self._classes.default_of(cls, field))
             elif field.stored_name in attributes:
-                values[field.name] = self.read(attributes[field.stored_name][0])
+                described = self._definition.description.classes[self._gaps.tags[cls]].fields
+                value = self.read(attributes[field.stored_name][0])
+                values[field.name] = self._gaps.converted(value, described[field.stored_name].type)
         return values
 
 

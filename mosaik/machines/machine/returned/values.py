@@ -16,7 +16,7 @@ from mosaik.machines.machine.declarations.listed import spell_annotation
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
 from mosaik.machines.machine.returned.codec import ReturnedCodec
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.model import NAMED, Role, Type, tag_of
+from mosaik.schema.model import ANY, NAMED, Container, Role, Type, tag_of
 from mosaik.state_machine.values.classes import declared_by
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.shapes import ATOMS
@@ -53,6 +53,15 @@ class Returned:
         """Encodes the results of commands. The log holds them, so a query's class will not do."""
         writable = self._definition.description.tags_with(Role.STORED | Role.RETURNED)
         return self._codec(writable, _advise_annotation)
+
+    def read_result(self, encoded: bytes, call: object) -> Any:
+        """Decode the result or the rejection of a call, or raise `CodecError`."""
+        result, definition = self.codec.read(encoded), self._definition
+        if not self._gaps.may_convert or isinstance(result, BaseException):
+            return result
+        handler = definition.commands.get(type(call)) or definition.queries.get(type(call))
+        described = handler and definition.description.calls.get(handler.method.name)
+        return self._gaps.converted(result, described.result if described else (ANY,))
 
     @cached_property
     def unreadable(self) -> dict[type, str]:
@@ -92,6 +101,11 @@ class Returned:
         definition = self._definition
         listed = {definition.tags[cls] for cls in declared_by(definition.events)}
         return self._codec(listed, self._advise_listing)
+
+    @cached_property
+    def _event_type(self) -> Type:
+        """An event needs no listing if it is a text or a dict, so one of those is never converted."""
+        return *self._definition.description.events, "str", Container("dict", ((ANY,), (ANY,)))
 
     def _advise_listing(self, cls: Any) -> str:
         line = self._definition.line_listing("events", cls)
@@ -141,7 +155,7 @@ class Returned:
     def _read_event(
         self, of: Any, classes: tuple[type, ...], with_literals: list[Any], encoded: bytes
     ) -> Any:
-        value = self.codec.read(encoded)
+        value = self._gaps.converted(self.codec.read(encoded), self._event_type)
         if not isinstance(value, (*classes, Unknown)):
             raise CodecError(
                 f"it is a {type(value).__name__}, but the watch has type={spell_annotation(of)}. Watch fewer "

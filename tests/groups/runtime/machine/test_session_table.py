@@ -65,7 +65,7 @@ encode = Codec[Any](Notes().command_type).encode
 def decoded(outcome: Any) -> Any:
     """Return an outcome as its caller gets it."""
     if isinstance(outcome, CachedResult) and isinstance(outcome.result, EncodedResult):
-        return CachedResult(outcome.applied_at, outcome.result.decode())
+        return CachedResult(outcome.applied_at, outcome.result.decode(None))
     return outcome
 
 
@@ -130,7 +130,7 @@ def test_duplicate_gets_a_result_of_newer_code_as_the_leader_encoded_it() -> Non
     assert table.admit(header, 1, 0) is None
     table.record(header, 1, 0, [newer(1, "ann")], {0: encoded})
     outcome: Any = table.admit(header, 2, 0)
-    assert (outcome.result.encoded, outcome.result.decode()) == (encoded, Note(1))
+    assert (outcome.result.encoded, outcome.result.decode(None)) == (encoded, Note(1))
 
 
 def test_command_waits_for_an_earlier_one_until_that_is_abandoned(replica: Replica) -> None:

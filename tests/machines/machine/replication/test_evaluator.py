@@ -92,7 +92,7 @@ class Leader:
     def _on_applied(self, first: int, _term: int, results: Sequence[Any]) -> None:
         for index, result in enumerate(results, first):
             if isinstance(result, EncodedResult):
-                self.lines.append(f"{index} raises {type(result.decode()).__name__}")
+                self.lines.append(f"{index} raises {type(result.decode(None)).__name__}")
             elif isinstance(result, CachedResult):
                 self.lines.append(f"{index} repeats {result.applied_at}")
             elif result is not None:
