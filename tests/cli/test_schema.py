@@ -310,6 +310,24 @@ async def test_check_says_that_a_narrower_type_depends_on_the_data(project: Proj
     assert change["subject"] == "None in the type of Order.fax"
 
 
+async def test_check_against_a_group_answers_whether_the_data_fits(project: Project) -> None:
+    project.edit(
+        {
+            "fax: str": "fax: str | None",
+            "= Order()": "= Order(fax=None)",
+        }
+    )
+    async with project.node() as group:
+        put = project.module.Shop.put(project.module.Request(name="a"))
+        project.edit({})
+        status, text = await project.check("")
+        assert (status, "all of them fit now" in text) == (0, True)
+        await group.execute(put)
+        status, text = await project.check("")
+    assert status == 1
+    assert "Shop.orders['a'] holds None in Order.fax" in text
+
+
 async def test_check_refuses_a_removed_attribute_once_it_has_data(project: Project) -> None:
     async with project.node() as group:
         put = project.module.Shop.put(project.module.Request(name="a"))

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.usefixtures("warehouse")
 
 
 @pytest.fixture(autouse=True)
-def frequent_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+def settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MOSAIK_CONSENSUS__AUTO_UPGRADE", "false")  # The tests choose the moment.
     monkeypatch.setenv("MOSAIK_SNAPSHOTS__ENTRIES", "10")
 
 

@@ -66,15 +66,10 @@ def judge_rows(misfit: str, *, migrates: bool) -> SchemaChange:
     """Return the answer to "if data fits", given the first row that does not fit, or ""."""
     if not misfit:
         return SchemaChange(Verdict.NARROWING, "the rows were checked, and all of them fit now")
-    text = f"{misfit}, which this code does not allow"
     if migrates:
-        advice = "migrate() must convert such values. Until then, calls that read them fail"
-        return SchemaChange(Verdict.NARROWING, text, advice)
-    return needs_mark(
-        text,
-        "Change such rows with a command before you deploy. Or keep the wider type in this release, "
-        "and convert them in migrate()",
-    )
+        advice = "Or convert them in migrate(), before which calls that read them fail"
+        return SchemaChange(Verdict.NARROWING, misfit, advice)
+    return needs_mark(misfit, "Or keep the wider type in this release")
 
 
 def _refuse_undeclared(

@@ -595,7 +595,7 @@ def _backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
-    host, activation = running.host, running.host.activation
+    activation = running.host.activation
     if running.config.consensus.safe_mode:
         yield problem("safe_mode")
     elif failure := activation.failure:
@@ -607,15 +607,23 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         if version or seconds > _BRIEF_WAIT:
             target = f"version {version}" if version else "the new schema"
             yield problem("migrating", target=target, seconds=seconds)
+    yield from _failing_calls(running, view)
+    if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):
+        yield problem("schemas_differ", conflict=conflict)
+
+
+def _failing_calls(running: RunningGroup, view: View) -> Iterator[Problem]:
+    host, timeout = running.host, EXECUTE_TIMEOUTS * running.settings.forward_timeout
     # The migration of a newer version may convert the values, and must not hold up its own rollout.
     if (misfit := host.fitness.misfit) and host.applier.code.version == host.applier.version:
         yield problem("code_cannot_read", misfit=misfit)
-    if reason := host.deferrals.reason:
-        timeout = EXECUTE_TIMEOUTS * running.settings.forward_timeout
+    if reason := host.deferrals.query_reason:
+        yield problem("calls_refused", reason=reason)
+    elif reason := host.deferrals.reason:
         code = "calls_refused" if host.deferrals.have_failed(timeout) else "calls_waiting"
         yield problem(code, reason=reason)
-    if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):
-        yield problem("schemas_differ", conflict=conflict)
+    elif host.leader.runs_migrations and host.activation.pending_seconds(view) > timeout:
+        yield problem("calls_refused", reason="the migration outlasts the timeout of commands")
 
 
 def _describe_split(running: RunningGroup) -> str:

@@ -272,7 +272,42 @@ async def test_member_checks_its_rows_for_code_that_it_does_not_have(nodes: Node
     await run(node, "self.orders['b'] = Order(1, 'Oslo')")
     assert not await find_misfit(running, encoded)
     await run(node, STORE_NONE)
-    assert await find_misfit(running, encoded) == "Shop.orders['a'] holds None in Order.city"
+    assert "Shop.orders['a'] holds None in Order.city" in await find_misfit(running, encoded)
+
+
+async def test_member_checks_its_timers_for_code_that_it_does_not_have(nodes: Nodes) -> None:
+    wide, narrow = (
+        release(ADD, ("add(self)", f"add(self, n: {it})")) for it in ("int | None", "int")
+    )
+    (node,) = await nodes.form(wide())
+    declaration = kind_of(narrow()).code.declaration
+    assert declaration is not None
+    running, encoded = node.group._running, machine_record_codec.encode(declaration)
+    await run(node, "self.schedule(Shop.add(1), after=600, key='a')")
+    assert not await find_misfit(running, encoded)
+    await run(node, "self.schedule(Shop.add(None), after=600, key='b')")
+    assert "the timer 'b' holds" in await find_misfit(running, encoded)
+
+
+async def test_query_that_reads_a_new_index_is_critical_only_if_it_worked_before(
+    nodes: Nodes,
+) -> None:
+    index = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
+    added = (
+        "    @query\n",
+        "    @query\n    def count(self) -> int: return len(self.by)\n    @query\n",
+    )
+    indexed = release(ADD, index, added)
+    (node,) = await nodes.form(OLD(), auto_upgrade=False)
+    await node.restart(indexed())
+    with pytest.raises(VersionNotInForce):
+        await node.group.query(indexed.count())
+    assert not await problems(node)
+    with pytest.raises(VersionNotInForce):
+        await read(node, "len(self.by)")
+    assert await problems(node) == {"calls_refused": "critical"}
+    await node.group.upgrade()
+    assert not await problems(node)
 
 
 def test_command_cannot_store_what_only_the_recorded_schema_allows() -> None:

@@ -71,6 +71,7 @@ class MachineHost:
         self.deferrals: Final = Deferrals(
             port, self.applier, self.leader, self.activation, self.fitness
         )
+        self.gate.on_query_failed = self.deferrals.on_query_failed
         self.watchers: Final = Watchers(machine, self._catch_up)
         #: The number of revoked names, so that a revocation can be awaited.
         self.revocations: Final = Watch(0)

@@ -19,6 +19,7 @@ class MisfitSearch:
         machine: The name of the machine's class.
         applied: Returns the applied rows.
         name_row: Names a row, given the rows, the attribute's name and label, and the row's place.
+        judge_calls: If given, yields a refusal or "" for each call that a timer or task holds.
     """
 
     def __init__(
@@ -27,7 +28,9 @@ class MisfitSearch:
         schema: RowSchema,
         applied: Callable[[], Rows],
         name_row: Callable[[Rows, str, str, Any], str],
+        judge_calls: Callable[[Rows], Iterator[str]] | None,
     ) -> None:
+        self._judge_calls: Final = judge_calls
         self._machine: Final = machine
         self._schema: Final = schema
         self._applied: Final = applied
@@ -47,10 +50,16 @@ class MisfitSearch:
             if text := self._judge(rows, name, row):
                 where = f"{self._machine}.{self._schema.stored.attributes[name].label or name}"
                 named = self._name_row(rows, name, where, place)
-                self.found = FoundMisfit(f"{named} holds {text}", f"{where} holds {text}")
+                advice = "which this code does not allow. Change such rows with a command first"
+                self.found = FoundMisfit(f"{named} holds {text}, {advice}", f"{where} holds {text}")
                 self._fitting, self._suspect = Rows(), (name, place)
                 return
         self.found, self._fitting, self._suspect = None, rows, None
+        for refusal in self._judge_calls(rows) if self._judge_calls else ():
+            yield
+            if refusal:
+                self.found = FoundMisfit(refusal, "a timer or task holds a removed value")
+                return
 
     def _judge(self, rows: Rows, name: str, row: Row | None) -> str:
         if name not in self._schema.code.attributes:

@@ -36,16 +36,27 @@ def require_held_calls_fit(
     """
     _require_commands_of_timers(definition, rows, new.version)
     _require_kept_commands(definition, rows, old, new.version, check)
-    removals = _Removals(definition.command_calls.machine, old, new)
-    for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
+    for refusal in judge_held_calls(definition.command_calls.machine, old, new, rows):
         check()
+        if refusal:
+            raise RowDoesNotFit(refusal)
+
+
+def judge_held_calls(
+    machine: str, old: MachineRecord, new: MachineRecord, rows: Rows
+) -> Iterator[str]:
+    """For each call that a timer or task holds, yield why ``new`` refuses its arguments, or ""."""
+    removals = _Removals(machine, old, new)
+    for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
         try:
             removals.check(call)
         except Lacking as lacking:
-            raise RowDoesNotFit(
+            yield (
                 f"the {kind} {name!r} holds {lacking}, which the new code removes. Let such {kind}s "
                 f"end under code that accepts them, or use `mosaik {kind} cancel`"
-            ) from None
+            )
+        else:
+            yield ""
 
 
 def _require_commands_of_timers(definition: Definition, rows: Rows, version: int) -> None:

@@ -105,7 +105,6 @@ from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.recorded import structure_of
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -150,8 +149,6 @@ class Runner:
         self._defaults = OF_CODE
         self._has_pending_arguments = False
         self.commands = CommandsInForce(definition, self.record)
-        #: Those of the schema before, if this node has applied one. Otherwise they allow all.
-        self.earlier_commands = self.commands
         self.returned = Returned(definition, self.record)
         self._workspace = Workspace(definition.state)
         #: The workspace of commands, which has the schema of that record.
@@ -194,8 +191,6 @@ class Runner:
     def enforce(self, record: MachineRecord) -> None:
         """Read rows with the defaults of a record, and let commands write only what it has."""
         state = self.definition.state
-        if structure_of(record) != structure_of(self.record):
-            self.earlier_commands = self.commands
         self.record = record
         self.commands = CommandsInForce(self.definition, record)
         self.schema = schema = self.definition.row_schema(record)

@@ -8,7 +8,7 @@ of the same version; see `recording`.
 """
 
 from functools import cached_property, lru_cache, partial
-from typing import Final
+from typing import Any, Final
 
 from msgspec import DecodeError
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines.machine.checks.search import MisfitSearch
 from mosaik.machines.machine.declarations.row_schema import bind
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
-from mosaik.machines.machine.evaluation.held_calls import find_timer_of
+from mosaik.machines.machine.evaluation.held_calls import find_timer_of, judge_held_calls
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
@@ -69,6 +69,8 @@ class RowsCode(MachineCode):
         self._record_after = lru_cache(maxsize=2)(self._tagged_like)
         # A node that starts, and a leader in a rollout, compare the same few records again and again.
         self._compared = lru_cache(maxsize=4)(self._compare)
+        #: The record of the schema before the one in force, if this node has applied that.
+        self._earlier = MachineRecord()
         super().__init__(machine)
 
     def record(self, version: int, untagged: frozenset[str | int] = frozenset()) -> MachineRecord:
@@ -170,13 +172,23 @@ class RowsCode(MachineCode):
         changes = compare(self._name, old, own.schema, history, record.version)
         return [(each, judge(each, record.version, flaw)) for each in changes]
 
+    def is_established(self, call: Any, record: MachineRecord) -> bool:
+        if record.version == self.version and not self.has_changes(record):
+            record = (
+                self._earlier
+            )  # The latest release is in force, but its indexes may not be built.
+        definition, schema = self._definition, read_record(record).schema
+        handler = definition.commands.get(type(call)) or definition.queries.get(type(call))
+        return handler is not None and (schema is None or handler.method.name in schema.calls)
+
     def search_rows(self, record: MachineRecord, code: MachineRecord | None) -> MisfitSearch:
         runner, schema = self._runner, self._definition.row_schema(record)
         if code is not None and (declared := read_record(code).schema) is not None:
             recorded = read_record(record)
             stored = schema.stored if recorded.schema is None else recorded.schema.without_retired()
             schema = bind(recorded, record.version, stored, declared, {})
-        return MisfitSearch(self._name, schema, lambda: runner.rows, runner.name_row)
+        held = None if code is None else partial(judge_held_calls, self._name, record, code)
+        return MisfitSearch(self._name, schema, lambda: runner.rows, runner.name_row, held)
 
     def stored_names(self) -> list[str]:
         rows = self._runner.rows
@@ -204,6 +216,8 @@ class RowsCode(MachineCode):
             )
 
     def enforce(self, record: MachineRecord) -> None:
+        if structure_of(record) != structure_of(self._runner.record):
+            self._earlier = self._runner.record
         self._runner.enforce(self._own_part(record))
 
     def _own_part(self, record: MachineRecord) -> MachineRecord:

@@ -37,7 +37,7 @@ A query is judged when it runs, which for a strong query is after its own barrie
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -90,6 +90,7 @@ class VersionGate:
         self._applier = applier
         self._code = applier.code
         self._isolates_queries = internals_of(machine).isolates_queries
+        self.on_query_failed: Callable[[object, Exception], None] = lambda *_: None
 
     @property
     def is_open(self) -> bool:
@@ -111,6 +112,7 @@ class VersionGate:
             message = "query not served: this node is rebuilding its rows. Retrying is safe"
             raise QueryOffline(message, query) from error
         except Exception as error:
+            self.on_query_failed(query, error)
             report_query_failure(self._port, self._applier.applied, query, error)
             raise
 

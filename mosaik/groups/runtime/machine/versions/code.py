@@ -29,7 +29,7 @@ from mosaik.state_machine.protocol.state_machine import StateMachine, internals_
 
 
 class FoundMisfit(NamedTuple):
-    """A stored value that some code cannot read, as in "Shop.orders['a'] holds None in Order.city"."""
+    """A stored value that some code cannot read. ``text`` names its row and the remedy."""
 
     text: str
     without_key: str
@@ -140,6 +140,10 @@ class MachineCode:
             text, _, advice = str(error).partition(". ")
             return [needs_mark(text, advice)]
         return [addition(f"version {self.version}")] if self.version > record.version else []
+
+    def is_established(self, call: Any, record: MachineRecord) -> bool:
+        """Return False for a command or query that the latest release has added."""
+        return False
 
     def search_rows(self, record: MachineRecord, code: MachineRecord | None) -> RowSearch | None:
         """Return a search of the rows under the record in force, or None if the machine has no rows.

@@ -11,20 +11,32 @@ repeats it until its timeout, as it does after a change of leader. The session t
 commands behind it, and other senders do not wait. A command without a session has no sender that would repeat
 it, so it cannot be deferred.
 
-Any other such command fails. The status reports both cases until their cause is gone.
+Any other such command fails, and so does a query that has begun to read an index which is not built. The
+status reports all of these until their cause is gone.
 """
 
 import asyncio
 from typing import Final
 
+from mosaik.errors import AdditionNotInForce
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Hindrance, Leader
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.fitness import Fitness
 from mosaik.groups.runtime.port import CorePort
 from mosaik.schema.recorded import structure_of
+from mosaik.state_machine.protocol.calls import text_of
 
 _MAX_REASON: Final = 300
+
+
+def lacking_addition(applier: Applier, call: object, error: BaseException) -> Hindrance | None:
+    """Return the hindrance if a command or query that is not new has failed for an addition."""
+    if not isinstance(error, AdditionNotInForce) or error.is_retired:
+        return None
+    if not applier.code.is_established(call, applier.machine_record):
+        return None
+    return Hindrance(text_of(error).removeprefix("not applied: ").partition(". ")[0])
 
 
 class Deferrals:
@@ -49,6 +61,26 @@ class Deferrals:
         self._hindrance = Hindrance("")
         self._since = 0.0
         self._has_refused = False
+        #: The schema under which a query was refused on this node, and why.
+        self._refused_query = b"", ""
+
+    def on_query_failed(self, query: object, error: BaseException) -> None:
+        """Remember the error if a deployment has caused it."""
+        if hindrance := lacking_addition(self._applier, query, error):
+            self._refused_query = structure_of(self._applier.machine_record), hindrance.reason
+
+    @property
+    def query_reason(self) -> str:
+        """Like `reason`, for the queries on this node."""
+        schema, reason = self._refused_query
+        if not reason or self._applier.is_suspended:
+            return ""
+        is_current = schema == structure_of(self._applier.machine_record)
+        return reason[:_MAX_REASON] if is_current and self._lacks_addition() else ""
+
+    def _lacks_addition(self) -> bool:
+        has_work = any(each.kind != "backfill" for each in self._leader.sweeps())
+        return has_work or not self._activation.has_reached(self._applier.code.version)
 
     def defer(self, hindrance: Hindrance, can_wait: bool) -> bool:
         """Return True if a command must be deferred, and False if it must fail."""
@@ -84,11 +116,7 @@ class Deferrals:
         """Why calls were deferred or refused, or "" once that cause is gone. It quotes no data."""
         if self._period is None or self._period != self._current_period():
             return ""
-        if self._hindrance.is_unreadable:
-            lasts = bool(self._fitness.misfit)
-        else:
-            has_work = any(each.kind != "backfill" for each in self._leader.sweeps())
-            lasts = has_work or not self._activation.has_reached(self._applier.code.version)
+        lasts = self._fitness.misfit if self._hindrance.is_unreadable else self._lacks_addition()
         return self._hindrance.reason[:_MAX_REASON] if lasts else ""
 
     def have_failed(self, timeout: float) -> bool:

@@ -12,6 +12,7 @@ from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.kind import Defer, Hindrance
 from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.machine.versions.deferral import lacking_addition
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -186,10 +187,7 @@ class Tip(Executor):
             self._remember_slow(identity)
         if (error := evaluated.error) is None:
             return evaluated
-        # The failure of mosaik's own command schedules its next attempt.
-        hindrance = (
-            None if isinstance(command, InternalCommand) else self._hindrance(payload, error)
-        )
+        hindrance = self._hindrance(command, error)
         if hindrance is not None and self._defer(hindrance, number is not None):
             reason = f"it waits for the new schema or another leader: {hindrance.reason}"
             return _without_changes(CommandStatus.DEFERRED, reason.encode(errors="replace"))
@@ -199,20 +197,13 @@ class Tip(Executor):
             self._on_failed(context.cursor.index, command, error)
         return evaluated
 
-    def _hindrance(self, payload: bytes, error: BaseException) -> Hindrance | None:
+    def _hindrance(self, command: object, error: BaseException) -> Hindrance | None:
         """Return why a command has failed, if a deployment is the cause and the call is not new."""
+        if isinstance(command, InternalCommand):  # Its failure schedules its next attempt.
+            return None
         if isinstance(error, CodecError) and isinstance(error.__cause__, RowDoesNotFit):
             return Hindrance(str(error.__cause__), is_unreadable=True)
-        if not isinstance(error, AdditionNotInForce) or error.is_retired:
-            return None
-        code, record = self._applier.code, self._applier.machine_record
-        if record.version == code.version and not code.has_changes(record):
-            # It waits for the work that follows a record, such as an index. That record may have added it.
-            try:
-                self._runner.earlier_commands.admit(payload)
-            except (AdditionNotInForce, CodecError):
-                return None
-        return Hindrance(text_of(error).removeprefix("not applied: ").partition(". ")[0])
+        return lacking_addition(self._applier, command, error)
 
     def _identity(self, command: object, number: Hashable) -> Hashable:
         """Return what a retry has in common with this command, or None if nothing retries it."""
