@@ -547,7 +547,7 @@ class Rejected(MosaikError):
     Raise it or a subclass. A `Machine` then discards the command's changes, but a `StateMachine` must
     raise it before it changes any state. The caller receives a copy with the same class, arguments and
     attributes. A client in another process must have imported the subclass; otherwise it receives the
-    nearest base class that it knows.
+    nearest base class that it knows. A `Machine` lists each subclass that has attributes in ``rejections=``.
     """
 
 

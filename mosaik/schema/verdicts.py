@@ -193,7 +193,9 @@ _RULES_OF_RETURNED: Final = {
     Kind.ADDED: _Rule(Verdict.FREE, "{subject} was added"),
     Kind.FIELD_ADDED: _Rule(Verdict.FREE, "{subject} was added", ends_rollback=True),
     Kind.WIDENED: _Rule(
-        Verdict.FREE, "{new} was added to {subject}", "Clients with older code read it as Unknown"
+        Verdict.FREE,
+        "{new} was added to {subject}",
+        "Clients with older code do not expect it, and read a new class or literal as Unknown",
     ),
     Kind.ROOM_ADDED: _Rule(Verdict.FREE, "{subject} has room for other attributes"),
     Kind.REMOVED: _Rule(Verdict.FREE, "{subject} was removed", _UNREADABLE),

@@ -2,14 +2,16 @@
 
 import asyncio
 import json
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from pathlib import PurePosixPath
 from typing import Any
 
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from mosaik import Machine, command
+from mosaik import Machine, Table, command
 from mosaik.coordination import KV, Watch, watch
 from mosaik.errors import CodecError
 from mosaik.machines import KeyValue
@@ -99,6 +101,19 @@ async def test_model_arrives_as_one_line_of_json_without_its_secret() -> None:
         await group.execute(Users.add("ann\n\nevent: reset"))
         await browser.read(watch(group, type=User, since=0))
     assert browser.value == {"name": "ann\n\nevent: reset", "password": "**********"}
+
+
+async def test_containers_and_text_classes_arrive_as_json() -> None:
+    class Feed(Machine, name="feed", events=[PurePosixPath]):
+        @command
+        def add(self) -> None:
+            self.emit("added", (deque([1]), Table({"a": 2}), PurePosixPath("/b")))
+
+    browser = Browser()
+    async with MemoryGroup(Feed) as group:
+        await group.execute(Feed.add())
+        await browser.read(watch(group, since=0))
+    assert browser.value == [[1], {"a": 2}, "/b"]
 
 
 async def test_event_of_another_type_gives_a_reset_and_fails_once() -> None:

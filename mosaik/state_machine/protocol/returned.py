@@ -16,7 +16,7 @@ class ReturnedReader(Protocol):
 
     @property
     def unreadable(self) -> Mapping[type, str]:
-        """Why this code could not read the result of a call, by the class of the call."""
+        """Why this code could not read the result of a command, by the class of its calls."""
         ...
 
     def read_result(self, encoded: bytes, call: object) -> Any:

@@ -65,7 +65,7 @@ class Returned:
 
     @cached_property
     def unreadable(self) -> dict[type, str]:
-        """Why this code could not read the result of a call, by the class of the call."""
+        """Why this code could not read the result of a command, by the class of its calls."""
         return self._problems_of_calls(self._unreadable_classes)
 
     @cached_property
@@ -75,7 +75,7 @@ class Returned:
 
     @cached_property
     def awaiting_retirement(self) -> dict[type, str]:
-        """The field that a call's result would lack, although other members and clients may still read it."""
+        """The field that a command's result would lack, although other members may still read it."""
         gaps = self._gaps
         return self._problems_of_calls(
             {
@@ -87,8 +87,9 @@ class Returned:
         )
 
     def _problems_of_calls(self, by_tag: dict[str, str]) -> dict[type, str]:
+        """Leave out the queries. A member answers those with its own code, whatever the record says."""
         definition, found = self._definition, dict[type, str]()
-        for cls, handler in (definition.commands | definition.queries).items() if by_tag else ():
+        for cls, handler in definition.commands.items() if by_tag else ():
             call = definition.description.calls.get(handler.method.name)
             if call and (tags := self._tags_within(call.result) & by_tag.keys()):
                 found[cls] = by_tag[min(tags)]

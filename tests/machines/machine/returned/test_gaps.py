@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from mosaik import Unknown
+from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import watch
-from mosaik.errors import CodecError, ConfigError, Rejected, VersionNotInForce
+from mosaik.errors import CodecError, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
+from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
@@ -185,6 +187,24 @@ def test_command_waits_for_the_retirement_of_a_field_of_its_result() -> None:
     assert harness.query(machine.total()) == 700
 
 
+def test_planted_leader_that_does_not_wait_applies_what_old_members_cannot_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    edits(Runner._evaluate, "if has_caller and (field", "if False and (field").plant(monkeypatch)
+    harness = Group([], RETIRED, rollout=True).harness
+    machine: Any = type(harness.machine)
+    harness.execute(machine.pay(700))
+
+
+async def test_planted_client_that_sends_anyway_loses_the_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    returns(Dispatcher._keep_readable, True).plant(monkeypatch)
+    async with member(FIRST()) as node, node.client((edited := shop(*UNMARKED))()) as client:
+        with pytest.raises(ResultUnavailable, match=r"applied at index .*Receipt\.amount"):
+            await client.execute(edited.pay(700))
+
+
 async def test_client_that_could_not_read_a_result_sends_nothing() -> None:
     async with member(FIRST()) as node, node.client((edited := shop(*UNMARKED))()) as client:
         calls = client.execute(edited.run("self.paid = 1")), client.execute(edited.pay(700))
@@ -202,7 +222,7 @@ async def test_old_client_is_refused_what_has_a_retired_field(tmp_path: Path) ->
     async with deployed(shop(*DELETED), tmp_path) as node, node.client(FIRST()) as client:
         with pytest.raises(VersionNotInForce, match=r"not applied: .*Receipt\.total is retired"):
             await client.execute(FIRST.pay(1))
-        with pytest.raises(VersionNotInForce, match=r"Receipt\.total is retired"):
+        with pytest.raises(CodecError, match=r"Receipt\.total is retired"):
             await client.query(FIRST.quote(1))
         with pytest.raises(VersionNotInForce, match=r"Receipt\.total is retired"):
             watch(client, type=names_of(FIRST)["Receipt"])
