@@ -32,8 +32,7 @@ def check_machine(
     The last two are checked on up to 20 sequences, in forked processes. They ignore values that vary
     from run to run. Where there is no `fork`, that includes those which depend on a global.
 
-    There is a warning if no valid arguments are found for a method, or if the result of a query cannot be
-    sent to a client.
+    There is a warning if no valid arguments are found for a method.
 
     Args:
         factory: Returns a new machine on each call, such as its class. It runs at its newest version.

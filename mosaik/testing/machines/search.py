@@ -31,8 +31,7 @@ from mosaik._system.cpu_timer import cpu_timer
 from mosaik._system.forks import call_in_fork
 from mosaik.encoding.annotations import class_in, union_members
 from mosaik.encoding.codec import Codec
-from mosaik.errors import MosaikError, Rejected
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.errors import Rejected
 from mosaik.primitives.entry import InternalCommand
 from mosaik.state_machine.protocol.calls import Command, Query
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -98,7 +97,6 @@ class _Run(MachineHarness[Any, Any, Any]):
         super().__init__(factory)
         self.steps: Final[list[Any]] = []
         self.values: Final = Values()
-        self.results: Final[list[tuple[Any, Any]]] = []
 
     def take(self, step: Any) -> None:
         self.steps.append(step)
@@ -110,7 +108,6 @@ class _Run(MachineHarness[Any, Any, Any]):
         with suppress(Rejected, LookupError) if is_query else suppress(Rejected):
             result = self.query(step) if is_query else self.execute(step)
             self.values.remember(result)
-            self.results.append((step, result))
 
     def until_timer(self, seconds: float) -> float:
         if self._runner is None or (timer := self._runner.next_timer()) is None:
@@ -160,7 +157,6 @@ class Search:
             if refusal is not None:
                 remedy = "Pass a sequence of steps as examples= to check it"
                 _warn(f"generated no valid {class_in(of).__name__} ({refusal!s:.300}). {remedy}")
-        self._warn_of_unsendable_results()
 
     def _compare(self, examples: int | Sequence[Any]) -> Difference | None:
         comparison = Comparison(self._factory, _time_limit)
@@ -186,17 +182,6 @@ class Search:
             if difference := comparison.find(steps, [len(steps) // 2]):
                 return difference
         return None
-
-    def _warn_of_unsendable_results(self) -> None:
-        """They are no failure, because a member's own queries get any result."""
-        codec, problems = OutcomeCodec(self._factory()), dict[str, Exception]()
-        for step, result in (each for run in self._passed for each in run.results):
-            try:
-                codec.encode_result(result)
-            except MosaikError as error:
-                problems[step.__class__.__name__] = error
-        for name, problem in problems.items():
-            _warn(f"got a result from {name} that only a member can use: {problem}")
 
     def _fails(self, steps: Iterable[Any]) -> bool:
         try:

@@ -203,13 +203,11 @@ class Careless(Machine, name="careless"):
 
 
 def test_check_finds_an_event_that_cannot_be_encoded() -> None:
-    assert "cannot be encoded" in report_of(Careless, examples=[Careless.announce()])
+    assert "cannot be saved" in report_of(Careless, examples=[Careless.announce()])
 
 
-def test_check_warns_about_a_result_that_no_client_can_get() -> None:
-    with pytest.warns(UserWarning, match="check_machine") as caught:
-        check_machine(Careless, examples=[Careless.view()])
-    assert "Careless.view that only a member can use" in str(caught[-1].message)
+def test_check_finds_a_result_of_a_machine_that_no_client_can_get() -> None:
+    assert "a range is not supported" in report_of(Careless, examples=[Careless.view()])
 
 
 class Note(BaseModel):
