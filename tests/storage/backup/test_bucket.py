@@ -8,9 +8,12 @@ import pytest
 
 from mosaik import ConfigError, EncryptionKey
 from mosaik.errors import CorruptEntry, SnapshotUnavailable, StorageMismatch
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.run import Entries, Run, _encode, seal_runs
 from mosaik.storage.backup.continuous.bucket import Bucket, ForkedBackup, open_bucket
 from mosaik.storage.backup.continuous.coverage import Coverage, path_from
 from mosaik.storage.backup.continuous.names import BackupObject, parse_name
+from mosaik.storage.backup.continuous.run_format import RunHeader
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.planting import edits
 from tests.storage.backup.logs import (
@@ -269,3 +272,29 @@ async def test_merge_that_deletes_before_it_has_read_back_is_caught(
     edits(Bucket._delete_contained, reading, wrong).plant(monkeypatch)
     with pytest.raises(CorruptEntry):
         await test_merge_that_fails_its_verification_deletes_nothing_and_can_be_repeated()
+
+
+def batches_of(*sizes: int) -> Entries[object]:
+    """Return a log whose entries were appended in batches of these sizes."""
+    batches: list[Run] = []
+    for size in sizes:
+        last, checksum = (batches[-1].last, batches[-1].checksums[-1]) if batches else (0, 0)
+        batches += seal_runs(EntryKind.COMMAND, last + 1, 1, 1, [b"x"] * size, checksum)
+    return Entries(batches)
+
+
+async def test_merge_splits_batches_at_an_overlap(bucket: Bucket) -> None:
+    log, header = batches_of(5, 1, 6), RunHeader(bytes(32), bytes(16))
+    runs = [await bucket.put_run(header, part) for part in (log[:3], log[1:8], log[:4], log[6:])]
+    merged = await bucket.merge(runs)
+    assert await bucket.list() == merged
+    parts = [each async for _, each in bucket.read_path(merged) if isinstance(each, list)]
+    assert [entry for part in parts for entry in part] == [*log]
+
+
+async def test_batch_with_a_wrong_checksum_of_one_entry_is_corrupt(bucket: Bucket) -> None:
+    (batch,) = batches_of(3).runs
+    wrong = _encode(batch.kind, 1, 1, 1, 0, [b"x", b"y", b"x"], batch.checksums)
+    run = await bucket.put_run(RunHeader(bytes(32), bytes(16)), Entries([wrong]))
+    with pytest.raises(CorruptEntry):
+        await bucket.verify(run)

@@ -21,8 +21,8 @@ from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.shipping.schedule import LogFacts
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
-from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.primitives.run import Entries, Run
 from mosaik.storage.backup.continuous.bucket import RUN_SIZE, Bucket
 from mosaik.storage.backup.continuous.names import BackupObject
 from mosaik.storage.backup.continuous.run_format import RunHeader
@@ -145,16 +145,17 @@ class LogSource:
 
     async def _read(
         self, first: int, last: int, limit: int = READ_BYTES
-    ) -> tuple[list[Entry[Any]], int]:
+    ) -> tuple[Entries[Any], int]:
         """Return the first few of these entries, and their bytes."""
 
-        def read() -> tuple[list[Entry[Any]], int]:
+        def read() -> tuple[Entries[Any], int]:
             if first <= self._opened.storage.last_pruned.index:
                 raise StorageUnavailable(f"entry {first} was pruned before it could be shipped")
-            entries = [*self._opened.storage.get_range(first, last, limit=limit)]
+            entries = self._opened.storage.get_range(first, last, limit=limit)
             if not entries:
                 raise CorruptEntry(first, "it is missing")
-            return entries, sum(len(each.sealed) for each in entries)
+            assert isinstance(entries, Entries)
+            return entries, sum(batch.size for batch in entries.runs)
 
         return await self._opened.call(read)
 
@@ -162,17 +163,17 @@ class LogSource:
         """Ship one run of the entries that continue ``previous``, at most up to the index ``last``."""
         config, log = self._group.port.config, self._opened.storage
         state = await self._opened.call(lambda: log.hard_state)
-        run: list[Entry[Any]] = []
+        batches: list[Run] = []
         total = 0
         while previous.index < last and total < RUN_SIZE:
             entries, size = await self._read(previous.index + 1, last)
             previous = verify_run(previous, entries)
-            run += entries
+            batches += entries.runs
             total += size
         header = RunHeader(
             bytes(config.group_id), state.cluster_id, config.keys.floor, state.log_format
         )
-        return await bucket.put_run(header, run)
+        return await bucket.put_run(header, Entries(batches))
 
     async def ship_base(self, bucket: Bucket) -> BackupObject:
         """Ship the newest snapshot that exists anyway, and the applied entries since."""

@@ -6,14 +6,16 @@ Every method streams, and compresses, encrypts and verifies off the event loop.
 from __future__ import annotations
 
 import builtins
+from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence
 from contextlib import aclosing
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import CodecError, ConfigError, CorruptEntry, InvalidSnapshot, StorageUnavailable
 from mosaik.primitives.encryption import Keys, require_key
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.run import Entries
 from mosaik.storage.backup.continuous.coverage import path_from, stretches
 from mosaik.storage.backup.continuous.names import BackupObject, Chain, parse_name
 from mosaik.storage.backup.continuous.run_format import RunDecoder, RunEncoder, RunHeader
@@ -32,7 +34,7 @@ from mosaik.storage.snapshots.stalls import StallWatch
 RUN_SIZE: Final = 4 << 20
 
 #: A decoded part of a base or a run.
-Content: TypeAlias = Piece | RunHeader
+Content: TypeAlias = Piece | RunHeader | Entries[Any]
 
 
 def open_bucket(url: str, keys: Keys = ()) -> Bucket:
@@ -133,14 +135,21 @@ class Bucket:
     async def read_path(
         self, path: Sequence[BackupObject]
     ) -> AsyncGenerator[tuple[BackupObject, Content], None]:
-        """Like `read` for each object of a `path_from`, but yield each entry only once."""
+        """Like `read` for each object of a `path_from`, but yield each entry only once, in a list."""
+        async with aclosing(self._read_path(path)) as contents:
+            async for stored, content in contents:
+                yield stored, [*content] if isinstance(content, Entries) else content
+
+    async def _read_path(
+        self, path: Sequence[BackupObject]
+    ) -> AsyncGenerator[tuple[BackupObject, Content], None]:
         index, checksum = path[0].after, path[0].previous
         for stored in path:
             async with aclosing(self.read(stored)) as contents:
                 async for content in contents:
-                    if not isinstance(content, builtins.list):
+                    if not isinstance(content, builtins.list | Entries):
                         yield stored, content
-                    elif entries := content[max(0, index + 1 - content[0].index) :]:
+                    elif entries := _after(content, index):
                         if (entries[0].index, entries[0].previous) != (index + 1, checksum):
                             raise ForkedBackup(index + 1, stored, self.url)
                         index, checksum = entries[-1].index, entries[-1].checksum
@@ -169,7 +178,7 @@ class Bucket:
         header = await self.read_header(path[-1])  # Its numbers never decrease along a log.
         encoder, end = RunEncoder(), path[-1]
 
-        async with aclosing(self.read_path(path)) as contents:
+        async with aclosing(self._read_path(path)) as contents:
             batches = _only_entries(contents)
             first = await anext(batches)
 
@@ -197,10 +206,13 @@ class Bucket:
     ) -> builtins.list[BackupObject]:
         """Read ``merged`` back, and delete the other runs whose last entry it holds. Return the rest."""
         unseen = {(each.last, each.checksum) for each in runs}
+        ends = sorted({each.last for each in runs})
         async with aclosing(self.read(merged)) as contents:
             async for content in contents:
-                if isinstance(content, builtins.list):
-                    unseen.difference_update((entry.index, entry.checksum) for entry in content)
+                if isinstance(content, Entries):
+                    first, last = content[0].index, content[-1].index
+                    found = ends[bisect_left(ends, first) : bisect_right(ends, last)]
+                    unseen -= {(index, content[index - first].checksum) for index in found}
         others = [each for each in runs if each != merged]
         await self.delete(each for each in others if (each.last, each.checksum) not in unseen)
         return [each for each in others if (each.last, each.checksum) in unseen]
@@ -227,11 +239,17 @@ def run_header_of(content: Content) -> RunHeader | None:
     return content if isinstance(content, RunHeader) else None
 
 
+def _after(entries: list[Entry[Any]] | Entries[Any], index: int) -> list[Entry[Any]] | Entries[Any]:
+    """Return the entries after ``index``, as a sequence of the same kind."""
+    skipped = index + 1 - entries[0].index
+    return cast("list[Entry[Any]] | Entries[Any]", entries[skipped:]) if skipped > 0 else entries
+
+
 async def _only_entries(
     contents: AsyncIterable[tuple[BackupObject, Content]],
-) -> AsyncGenerator[list[Entry[Any]], None]:
+) -> AsyncGenerator[Entries[Any], None]:
     async for _, content in contents:
-        if isinstance(content, list):
+        if isinstance(content, Entries):
             yield content
 
 
@@ -289,7 +307,7 @@ class _NameCheck:
             covered = content.snapshot.last_included.index if content.snapshot else 0
             self._require(_describe_base(content, stored.end_ms, self._keys) == stored)
             self._require(covered == stored.after)
-        elif isinstance(content, list):
+        elif isinstance(content, list | Entries):
             first, last = content[0], content[-1]
             self._require((first.index - 1, first.previous) == self._end[:2])
             self._require(first.time_ms >= self._end[2])

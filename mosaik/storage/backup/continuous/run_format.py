@@ -4,8 +4,9 @@
 
     "MSKR", format (2 bytes), then repeatedly: length (4) ‖ one zstd frame with its size and checksum
 
-The first frame holds the `RunHeader` as MessagePack, and each later one whole sealed entries. A run
-needs no trailer: the entries' checksums form a chain, and the object's name has both of its ends.
+The first frame holds the `RunHeader` as MessagePack, and each later one whole entries, single or in
+batches as the log stores them (`mosaik.primitives.run`). A run needs no trailer:
+the entries' checksums form a chain, and the object's name has both of its ends.
 """
 
 import struct
@@ -17,14 +18,15 @@ import zstandard
 
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
-from mosaik.primitives.entry import MAX_ENTRY_SIZE, Entry, join_sealed, split_sealed
+from mosaik.primitives.entry import MAX_ENTRY_SIZE, Corruption, Entry
 from mosaik.primitives.hard_state import LOG_FORMAT
 from mosaik.primitives.position import Count
+from mosaik.primitives.run import Entries, decode_runs
 from mosaik.storage.backup.continuous.names import CONTINUOUS_FORMAT
 
 _PREAMBLE: Final = struct.pack(">4sH", b"MSKR", CONTINUOUS_FORMAT)
 _LENGTH: Final = struct.Struct(">I")
-#: A frame ends with the entry that brings it to this many uncompressed bytes.
+#: A frame ends with the batch that brings it to this many uncompressed bytes.
 _FRAME_SIZE: Final = 256 * 1024
 #: The limit in bytes of a frame, compressed or not.
 _MAX_FRAME: Final = MAX_ENTRY_SIZE + 4 * _FRAME_SIZE
@@ -55,12 +57,17 @@ class RunEncoder:
         return _PREAMBLE + self._frame(_header_codec.encode(header))
 
     def entries(self, entries: Sequence[Entry[Any]]) -> bytes:
+        """Return the frames of consecutive entries. `Entries` keep their batches, and cost nothing each."""
+        if isinstance(entries, Entries):
+            records = [batch.encoded for batch in entries.runs]
+        else:
+            records = [entry.sealed for entry in entries]
         frames: list[bytes] = []
         start = size = 0
-        for end, entry in enumerate(entries, 1):
-            size += len(entry.sealed)
-            if size >= _FRAME_SIZE or end == len(entries):
-                frames.append(self._frame(join_sealed(entries[start:end])))
+        for end, record in enumerate(records, 1):
+            size += len(record)
+            if size >= _FRAME_SIZE or end == len(records):
+                frames.append(self._frame(b"".join(records[start:end])))
                 start, size = end, 0
         return b"".join(frames)
 
@@ -70,9 +77,9 @@ class RunEncoder:
 
 
 class RunDecoder:
-    """Turns the bytes of a run into its header and lists of entries. Wrong bytes raise `CodecError`.
+    """Turns the bytes of a run into its header and sequences of entries. Wrong bytes raise `CodecError`.
 
-    Each list is verified by itself. The caller checks that it continues the one before.
+    Each sequence is verified by itself. The caller checks that it continues the one before.
     """
 
     def __init__(self) -> None:
@@ -80,7 +87,7 @@ class RunDecoder:
         self._unread = bytearray()
         self._has_preamble = self._has_header = False
 
-    def feed(self, block: bytes) -> Iterator[RunHeader | list[Entry[Any]]]:
+    def feed(self, block: bytes) -> Iterator[RunHeader | Entries[Any]]:
         """Yield what the next bytes complete."""
         unread = self._unread
         unread += block
@@ -98,10 +105,10 @@ class RunDecoder:
                 return
             plain = self._decompress(bytes(unread[_LENGTH.size : end]))
             del unread[:end]
-            yield split_sealed(plain) if self._has_header else _header_codec.decode(plain)
+            yield _decode_entries(plain) if self._has_header else _header_codec.decode(plain)
             self._has_header = True
 
-    def finish(self) -> Iterator[RunHeader | list[Entry[Any]]]:
+    def finish(self) -> Iterator[RunHeader | Entries[Any]]:
         """Check that the bytes end with a whole frame."""
         if self._unread or not self._has_header:
             raise CodecError("it is truncated")
@@ -115,3 +122,13 @@ class RunDecoder:
             return self._decompressor.decompress(frame, allow_extra_data=False)
         except zstandard.ZstdError as error:
             raise CodecError(str(error)) from error
+
+
+def _decode_entries(plain: bytes) -> Entries[Any]:
+    batches = decode_runs(plain)
+    for (
+        batch
+    ) in batches:  # A restore stores single entries, so their own checksums must be right too.
+        if batch.first != batch.last and (indices := batch.mismatches()):
+            raise Corruption(indices[0], "its checksum does not match its content")
+    return Entries(batches)
