@@ -44,6 +44,7 @@ async def test_leader_ships_every_entry_and_then_nothing_while_idle(members: Mem
         assert (report.backup.recovery_index, report.backup.lag, report.problems) == (last, 0, ())
 
 
+@pytest.mark.slow
 async def test_follower_ships_if_only_the_leader_lacks_the_bucket(members: Members) -> None:
     leader, follower, _ = await members.start(3)
     members.links[leader].is_down = True
@@ -92,6 +93,7 @@ async def test_failover_during_an_outage_leaves_no_gap(members: Members) -> None
     await fail_over_in_an_outage(members)
 
 
+@pytest.mark.slow
 async def test_failover_leaves_a_gap_if_only_the_leader_holds_its_log(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,6 +122,7 @@ async def test_outage_beyond_the_hold_prunes_and_a_new_base_follows_the_gap(
 
 
 @pytest.mark.parametrize("is_measured", [True, False])
+@pytest.mark.slow
 async def test_hold_counts_the_entries_from_before_a_restart(
     members: Members, monkeypatch: pytest.MonkeyPatch, is_measured: bool
 ) -> None:
@@ -256,6 +259,7 @@ async def visit(directory: Path, url: str, *keys: EncryptionKey) -> set[str]:
             return problems(group)
 
 
+@pytest.mark.slow
 async def test_each_key_has_its_chain_and_a_node_without_one_ships_nothing(tmp_path: Path) -> None:
     bucket, old, new = tmp_path / "bucket", EncryptionKey.generate(), EncryptionKey.generate()
     assert await visit(tmp_path / "node", bucket.as_uri(), old) == set()

@@ -144,6 +144,7 @@ async def test_retention_deletes_older_bases_but_never_the_last(members: Members
     await outlast_the_retention(members)
 
 
+@pytest.mark.slow
 async def test_expiry_by_age_alone_loses_the_only_base(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,10 +171,12 @@ async def expire_with_a_corrupt_base(members: Members) -> None:
     await members.read()
 
 
+@pytest.mark.slow
 async def test_expiry_reads_the_base_back_and_replaces_a_corrupt_one(members: Members) -> None:
     await expire_with_a_corrupt_base(members)
 
 
+@pytest.mark.slow
 async def test_expiry_without_reading_back_loses_the_only_intact_base(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -182,6 +185,7 @@ async def test_expiry_without_reading_back_loses_the_only_intact_base(
         await expire_with_a_corrupt_base(members)
 
 
+@pytest.mark.slow
 async def test_corrupt_run_is_reported_and_its_entries_are_shipped_again(members: Members) -> None:
     (group,) = await members.start(retention=8)
     await members.shipped(await add(group))
@@ -209,6 +213,7 @@ async def test_slow_base_delays_no_run_and_holds_its_entries(members: Members) -
     link.may_put.set()
 
 
+@pytest.mark.slow
 async def test_follower_does_the_upkeep_that_the_leader_leaves_undone(members: Members) -> None:
     groups = await members.start(3, retention=1)
     members.links[groups[0]].is_down = True
@@ -216,6 +221,7 @@ async def test_follower_does_the_upkeep_that_the_leader_leaves_undone(members: M
     await until(lambda: members.coverage().bases[0].after >= index)
 
 
+@pytest.mark.slow
 async def test_purge_forces_a_base_and_says_when_the_older_objects_expire(members: Members) -> None:
     groups = await members.start(3)
     last = await add(groups[0])
@@ -267,6 +273,7 @@ async def test_purge_fails_during_an_outage_if_the_hold_stays(
     assert (await group.purge()).outstanding
 
 
+@pytest.mark.slow
 async def test_purge_interrupts_the_upload_of_an_older_base(members: Members) -> None:
     (group,) = await members.start(retention=1)
     link = members.links[group]
