@@ -17,7 +17,7 @@ __all__ = ["run"]
 
 _WORKLOAD: Final = Workload("put", 16)
 #: The name of each row, its `[backup]` settings, and the seconds in which the work after a load ends.
-_VARIANTS: Final = (
+_VARIANTS: Final[tuple[tuple[str, Mapping[str, float], float], ...]] = (
     ("default settings", {}, 6.0),
     ("with a merge and a base every 5 s", {"interval": 0.5, "retention": 20.0}, 14.0),
 )

@@ -295,6 +295,6 @@ async def test_merge_splits_batches_at_an_overlap(bucket: Bucket) -> None:
 async def test_batch_with_a_wrong_checksum_of_one_entry_is_corrupt(bucket: Bucket) -> None:
     (batch,) = batches_of(3).runs
     wrong = _encode(batch.kind, 1, 1, 1, 0, [b"x", b"y", b"x"], batch.checksums)
-    run = await bucket.put_run(RunHeader(bytes(32), bytes(16)), Entries([wrong]))
+    run = await bucket.put_run(RunHeader(bytes(32), bytes(16)), Entries[object]([wrong]))
     with pytest.raises(CorruptEntry):
         await bucket.verify(run)

@@ -69,7 +69,7 @@ class _Progress:
         self.confirmed: set[tuple[int, int]] = set()
         self.fork_index = 0
         #: A recovery index, and the log time of the entry after it.
-        self.oldest_missing = (-1, 0)
+        self.oldest_missing: tuple[int, int] = (-1, 0)
 
 
 class Shipper:

@@ -6,7 +6,7 @@ Each read is short, because the store's thread also does the group's writes.
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -154,8 +154,8 @@ class LogSource:
             entries = self._opened.storage.get_range(first, last, limit=limit)
             if not entries:
                 raise CorruptEntry(first, "it is missing")
-            assert isinstance(entries, Entries)
-            return entries, sum(batch.size for batch in entries.runs)
+            batches = cast("Entries[Any]", entries).runs
+            return Entries[Any](batches), sum(batch.size for batch in batches)
 
         return await self._opened.call(read)
 
@@ -173,7 +173,7 @@ class LogSource:
         header = RunHeader(
             bytes(config.group_id), state.cluster_id, config.keys.floor, state.log_format
         )
-        return await bucket.put_run(header, Entries(batches))
+        return await bucket.put_run(header, Entries[Any](batches))
 
     async def ship_base(self, bucket: Bucket) -> BackupObject:
         """Ship the newest snapshot that exists anyway, and the applied entries since."""

@@ -85,7 +85,9 @@ def describe_purge(
     if listing is None or purge.backups_index == purge.index or not older:
         return BackupPurgeReport(url=url, state="working")
     base = listing.clean_base(purge.index)
-    ends = [each.newest.end_ms for each in listing.other_keys if each.newest in older]
+    # The chain of another key expires as a whole.
+    chains = {each.chain for each in older} - {listing.chain}
+    ends = [each.end_ms for each in listing.objects if each.chain in chains]
     start = max([base.start_ms if base else now_ms, *ends]) / 1000
     erased_at = start + schedule.retention + schedule.listing
     return BackupPurgeReport(url=url, state="retained", erased_at=erased_at)

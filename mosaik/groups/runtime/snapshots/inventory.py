@@ -265,7 +265,7 @@ class Inventory:
             target = self._limited(target, self._hold.after, applied_bytes - self._hold.limit)
         return self._limited(target, held, applied_bytes - limit)
 
-    def _limited(self, target: int, held: int, oldest_bytes: int) -> int:
+    def _limited(self, target: int, held: int, oldest_bytes: float) -> int:
         """Lower ``target`` to ``held``, but keep nothing that was applied before ``oldest_bytes``."""
         expired = [index for index, at in self._marks if at < oldest_bytes]
         return min(target, max([held, *expired]))

@@ -89,6 +89,7 @@ class Members:
         is_down: bool = False,
         **backup: Any,
     ) -> AnyGroup:
+        backup.setdefault("interval", INTERVAL)
         link = Link(self.objects)
         link.is_down = is_down
 
@@ -101,7 +102,7 @@ class Members:
             .groups.with_key(key)
             .with_consensus_config(fast(bootstrap_expect=voters))
             .with_snapshots(SnapshotPolicy(keep=1, store=snapshots or DurableMemory()))
-            .with_backup(URL, **{"interval": INTERVAL, **backup})
+            .with_backup(URL, **backup)
             .with_state_machine(machine())
             .with_log_storage(store or FakeStore())
             .join()

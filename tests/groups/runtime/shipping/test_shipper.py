@@ -156,8 +156,8 @@ async def test_full_disk_prunes_what_the_backup_lacks(members: Members) -> None:
 
 async def test_deleted_run_is_shipped_again_while_the_log_has_it(members: Members) -> None:
     (group,) = await members.start()
-    for _ in range(2):
-        await members.shipped(last := await add(group))
+    await members.shipped(await add(group))
+    await members.shipped(last := await add(group))
     del members.objects[members.coverage().runs[-2].name]
     await members.shipped(last)
     assert await members.read() == [*range(1, last + 1)]

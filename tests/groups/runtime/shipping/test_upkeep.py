@@ -44,8 +44,14 @@ def expired(objects: list[BackupObject], day: float, erase_index: int = 0) -> li
     return expiry.objects if expiry else []
 
 
-HISTORY = [stored(0, 5, 0, is_base=True), stored(5, 12, 1), stored(10, 12, 2, is_base=True)]
-HISTORY += [stored(12, 30, 3), stored(25, 30, 4, is_base=True), stored(30, 40, 5)]
+HISTORY = [
+    stored(0, 5, 0, is_base=True),
+    stored(5, 12, 1),
+    stored(10, 12, 2, is_base=True),
+    stored(12, 30, 3),
+    stored(25, 30, 4, is_base=True),
+    stored(30, 40, 5),
+]
 
 
 def test_default_schedule_is_a_minute_an_hour_and_a_day() -> None:
@@ -121,8 +127,9 @@ async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
 ) -> None:
     (group,) = await members.start(machine=WithoutSnapshots, retention=4)
     assert not group._running.machine.supports_snapshots
-    for _ in range(6):
-        await members.shipped(last := await add(group))
+    for _ in range(5):
+        await members.shipped(await add(group))
+    await members.shipped(last := await add(group))
     await leave_time(5)
     assert len(members.objects) <= 3
     assert await members.read() == [*range(1, last + 1)]
