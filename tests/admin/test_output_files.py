@@ -126,9 +126,12 @@ def test_sync_of_a_store_directory_says_what_the_file_system_lacks(
 @pytest.mark.parametrize("write", [back_up, back_up_node, export])
 async def test_draft_of_a_killed_command_is_removed_by_the_next(write: Write, share: Path) -> None:
     path = share / "out"
-    killed = {back_up: draft_of(path), back_up_node: draft_of(path) / "a.backup"}.get(
-        write, draft_of(path / "counts.csv")
-    )
+    drafts: dict[Write, Path] = {
+        back_up: draft_of(path),
+        back_up_node: draft_of(path) / "a.backup",
+        export: draft_of(path / "counts.csv"),
+    }
+    killed = drafts[write]
     killed.parent.mkdir(exist_ok=True)
     killed.touch()
     await write(path)
