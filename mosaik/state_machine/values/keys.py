@@ -41,6 +41,7 @@ KINDS: Final = {
     _NAIVE: "a naive datetime",
     _AWARE: "an aware datetime",
 }
+DATE: Final = KINDS[_DATE]
 #: The kinds that Python cannot compare, although they mean the same.
 TIMES: Final = frozenset(KINDS[each] for each in (_DATE, _NAIVE, _AWARE))
 _ESCAPED: Final = b"\x00\xff"

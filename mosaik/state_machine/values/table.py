@@ -12,6 +12,7 @@ from sortedcontainers import SortedDict
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import (
     AFTER,
+    DATE,
     END,
     KINDS,
     MEMBER,
@@ -97,7 +98,11 @@ class Table(MutableMapping[K, V]):
         """Return a bound in the declared type, and its bytes."""
         bound = given if self._key_type is None else self._key_type.bound(given, f"{name}=")
         for before, kind in parts_of(bound):
-            if others := self._incomparable(before, kind):
+            others = self._incomparable(before, kind)
+            if name == "prefix" and self._key_type is not None:
+                # Only a declared union has both dates and datetimes, and no date equals a datetime.
+                others = [it for it in others if not _are_date_and_datetime(kind, it[0])]
+            if others:
                 found, place = others[0]
                 is_lone = found == "a tuple"
                 raise TypeError(
@@ -223,3 +228,7 @@ def convert_keys(table: Table[Any, Any], key_type: KeyType) -> None:
     set_key_type(table, None)
     table.update([(new, table.pop(old)) for old, new in changed])
     set_key_type(table, key_type)
+
+
+def _are_date_and_datetime(one: str, other: str) -> bool:
+    return DATE in (one, other) and {one, other} <= TIMES
