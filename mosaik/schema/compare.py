@@ -98,6 +98,7 @@ class Kind(Enum):
     MODEL_CHANGED = auto()
     EXTRA_REMOVED = auto()
     MOVED = auto()
+    KEY_MOVED = auto()
     PRESENCE_CHANGED = auto()
     VALUES_REPLACED = auto()
     TAG_REMOVED = auto()
@@ -470,6 +471,11 @@ class _Arguments:
             subject = f"the class at {path.removeprefix(TASK_PREFIX)}"
             became = "became" if new.is_model else "is no longer"
             yield Change(Kind.MODEL_CHANGED, subject, new=became, roles=self._role)
+        keys = {part.slot.name or key: key for key, part in new.fields.items()}
+        for key, part in old.fields.items():
+            # The key may pass to a field with a new name, but not from one field that stays to another.
+            if key in new.fields and keys.get(name := part.slot.name or key, key) != key:
+                yield self._change(Kind.KEY_MOVED, part, name, keys[name])._replace(hint=key)
         positions = [each.position for each in new.fields.values()]
         for key, part in old.fields.items():
             # A client may be so old that it has never seen the mark.

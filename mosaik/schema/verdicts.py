@@ -296,6 +296,11 @@ _RULES_OF_SENT: Final = {
         "{subject} was moved",
         "Restore the order, and add new fields last. {instead}",
     ),
+    Kind.KEY_MOVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} would arrive in another field, because {old} is now encoded as {new!r}",
+        "Encode {old} as {hint!r} again. {instead}",
+    ),
     Kind.PRESENCE_CHANGED: _Rule(
         Verdict.NEEDS_MARK, "{subject} became {new}", "Undo that. {instead}"
     ),

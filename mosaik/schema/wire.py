@@ -42,6 +42,7 @@ class Slot(Node, frozen=True):
         labels: Its scalars, containers and literals, with their constraints; see `mosaik.encoding.labels`.
         enums: By the tag of each, what precedes its values in a `TextForm`, or "".
         items: The slots within its containers: "item", "key", "value", or a position in a tuple.
+        name: The stored name of a field whose key is another, as in a struct with ``rename``.
         position: Its index among the fields of a record that is an array.
         default: The value that senders leave out, in hexadecimal, "None" if that is unknown, or "".
         is_optional: Whether it may be absent from its record, without having a default.
@@ -51,6 +52,7 @@ class Slot(Node, frozen=True):
     enums: dict[str, str] = {}
     records: tuple[Nested, ...] = ()
     items: dict[str, ShortSlot] = {}
+    name: str = ""
     position: int | None = None
     since: int = 1
     default: str = ""

@@ -565,6 +565,13 @@ SENT_CASES: Final = [
         struct(*TWO, options=ARRAY),
     ),
     sent(
+        Kind.KEY_MOVED,
+        "Encode a as 'a' again",
+        [struct(*TWO, options="frozen=True")],
+        struct(*TWO, options="rename={'a': 'b', 'b': 'a'}"),
+        struct(*TWO, options="rename={'a': 'a'}"),
+    ),
+    sent(
         Kind.PRESENCE_CHANGED,
         "make it a new command",
         [typed("a: int")],

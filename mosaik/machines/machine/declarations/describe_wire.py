@@ -12,6 +12,7 @@ from mosaik.encoding.labels import constants_of, encoded_default, label_of
 from mosaik.encoding.records import UNVERSIONED, fields_of, is_model
 from mosaik.encoding.renaming import stored_key
 from mosaik.encoding.schema import Marks, may_be_absent, place_in_union, steps_into
+from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.type_info import (
     Record,
     added_fields,
@@ -123,6 +124,8 @@ class WireDescriber:
             if since > self._version or field.name == UNSET_FIELDS:
                 continue
             slot = self._slot(field.type)
+            if (name := stored_names(class_of(part)).get(field.name, field.name)) != key:
+                slot = replace(slot, name=name)
             if is_positional(part):
                 slot = replace(slot, position=position)
             # A default gives the meaning of a value only if the encoding can leave the field out.
