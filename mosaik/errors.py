@@ -641,6 +641,8 @@ class AdditionNotInForce(VersionNotInForce, CommandFailed):
     The message names that: a command, an argument, an attribute, a field, or a member of an enum or a
     union. Send the command again after the rollout, also with the same idempotency key. Catch it as
     `VersionNotInForce`. It is also raised for what was removed or retired; then update the caller.
+
+    An existing command that merely stores something new waits instead, unless the addition needs an operator.
     """
 
     @classmethod

@@ -661,11 +661,13 @@ class Group(Generic[C, Q, R]):
         It first waits up to ``task_grace_period`` for running tasks, and serves as usual.
 
         Commands and queries that arrive during the transfer are held and go to the new leader. A node with
-        many groups does not move that leader until the voters, or its connections to them, change.
+        many groups does not move that leader until the voters, or its connections to them, change. The new
+        leader of a `Machine` hands over again if its code cannot read the data, or if a command needs an
+        addition that is not in force and another voter's code does not.
 
         Args:
             peer: The transfer target. By default, the leader picks the most up-to-date reachable
-                voter, and avoids `Reluctant` ones.
+                voter among those whose code fits the data best, and avoids `Reluctant` ones.
 
         Raises:
             GroupError: This node is not the leader, or the target did not take over.

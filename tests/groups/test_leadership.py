@@ -1,4 +1,4 @@
-"""The spreading of many groups' leaders over the nodes."""
+"""The spreading of many groups' leaders over the nodes. `upgrades/test_mixed_members.py` tests the fit."""
 
 from __future__ import annotations
 
