@@ -82,7 +82,9 @@ async def test_rollout_of_a_table_that_a_command_writes_fails_no_call(
         others = [each for each in nodes if each is not node]
         deploy = asyncio.create_task(node.restart(NEW()))
         while not deploy.done():
-            calls = [it.group.execute(type(it.machine).add()) for it in others for _ in range(2)]
+            calls = [
+                it.group.execute(it.machine.__class__.add()) for it in others for _ in range(2)
+            ]
             results += [each.result for each in await asyncio.gather(*calls)]
             await asyncio.sleep(0.02)
         await deploy

@@ -8,7 +8,7 @@ of the same version; see `recording`.
 """
 
 from functools import cached_property, lru_cache, partial
-from typing import Any, Final
+from typing import Final
 
 from msgspec import DecodeError
 from msgspec.structs import replace
@@ -172,7 +172,7 @@ class RowsCode(MachineCode):
         changes = compare(self._name, old, own.schema, history, record.version)
         return [(each, judge(each, record.version, flaw)) for each in changes]
 
-    def is_established(self, call: Any, record: MachineRecord) -> bool:
+    def is_established(self, call: object, record: MachineRecord) -> bool:
         if record.version == self.version and not self.has_changes(record):
             record = (
                 self._earlier

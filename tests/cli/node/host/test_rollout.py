@@ -131,7 +131,7 @@ def test_deploy_of_a_table_that_a_command_writes_fails_no_call(
     hosts: dict[int, Host], order: str
 ) -> None:
     """``L`` is the host that leads at the start."""
-    members = wait_until_healthy(next(iter(hosts.values())))["members"]
+    members: list[dict[str, Any]] = wait_until_healthy(next(iter(hosts.values())))["members"]
     members.sort(key=lambda each: not each["is_leader"])
     ports = (int(each["addresses"][0].rpartition(":")[2]) for each in members)
     by_role = dict(zip("Lab", ports, strict=True))
@@ -146,7 +146,9 @@ def test_deploy_of_a_table_that_a_command_writes_fails_no_call(
     for host in hosts.values():
         wait_for_more_calls(host)
     assert [host.ask("stop()") for host in hosts.values()] == ["[]"] * 3
-    results = [each for host in hosts.values() for each in json.loads(host.ask("results"))]
+    results: list[int] = [
+        each for host in hosts.values() for each in json.loads(host.ask("results"))
+    ]
     assert sorted(map(abs, results)) == list(range(1, len(results) + 1))
     assert min(results) == -len(results), "the new code has not run"
     slowest = max(float(host.ask("slowest[0]")) for host in hosts.values())

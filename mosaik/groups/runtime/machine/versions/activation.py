@@ -90,7 +90,7 @@ class VersionGate:
         self._applier = applier
         self._code = applier.code
         self._isolates_queries = internals_of(machine).isolates_queries
-        self.on_query_failed: Callable[[object, Exception], None] = lambda *_: None
+        self.on_query_failed: Callable[[object, Exception], None] = lambda query, error: None
 
     @property
     def is_open(self) -> bool:

@@ -141,7 +141,7 @@ class MachineCode:
             return [needs_mark(text, advice)]
         return [addition(f"version {self.version}")] if self.version > record.version else []
 
-    def is_established(self, call: Any, record: MachineRecord) -> bool:
+    def is_established(self, call: object, record: MachineRecord) -> bool:
         """Return False for a command or query that the latest release has added."""
         return False
 
