@@ -165,9 +165,11 @@ async def test_member_without_a_vote_blocks_the_record_and_is_named(
     await lead(voter, nodes)
     with pytest.raises(VersionNotInForce, match=rf"{other.peer.short} lacks field Order\.note"):
         await voter.group.upgrade()
-    with pytest.raises(VersionNotInForce):
-        await run(voter, STORE_NOTE)
+    waiting = voter.group.execute(NOTED.run(STORE_NOTE))
+    await until(lambda: voter.group._running.host.deferrals.reason)
+    assert not waiting.done()
     await other.restart(NOTED(), **role)
+    await waiting
     await until(lambda: revision(other) == 1)
 
 
