@@ -222,7 +222,7 @@ class _Text(_Scalar):
         )
 
 
-class _Member(Shape):
+class MemberShape(Shape):
     """A member of an enum. Its value identifies it if that is an atom, and otherwise its name."""
 
     is_scalar = True
@@ -686,7 +686,7 @@ def shape_of(cls: Any) -> Shape | None:
     if cls in FROZEN_DICTS:
         return _FrozenDict(cls)
     if issubclass(cls, Enum):
-        return _Member(cls)
+        return MemberShape(cls)
     if issubclass(cls, Digest):
         return _Scalar(cls, lambda it: (bytes(it),), cls.from_bytes)
     if cls is getattr(sys.modules.get("pydantic_core"), "TzInfo", None):

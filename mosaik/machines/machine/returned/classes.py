@@ -1,6 +1,6 @@
 """The names of the classes in results and events, and the defaults that fill their gaps."""
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum
 from typing import Any, Final
@@ -15,6 +15,7 @@ from mosaik.encoding.records import (
     fields_of,
     is_record,
 )
+from mosaik.encoding.stored_names import stored_names
 from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.conversion import Converter
@@ -33,7 +34,7 @@ from mosaik.state_machine.values.classes import (
     remember,
 )
 from mosaik.state_machine.values.rejections import rejection_fields
-from mosaik.state_machine.values.shapes import Names, UnsupportedValue
+from mosaik.state_machine.values.shapes import MemberShape, Names, UnsupportedValue
 from mosaik.state_machine.values.stream import Reader, unpack
 
 #: Among the fields of a header, it precedes the name of one that the writer has retired.
@@ -145,6 +146,14 @@ class Gaps:
             return f"it lacks {name}, which has no constant default"
         return ""
 
+    def is_member_in_force(self, member: Enum) -> bool:
+        """Return True if the record gives a member's value one of the names that it has in this code."""
+        cls = type(member)
+        known = self.schema.in_force.classes.get(self.tags[cls])
+        names = (name for name, each in cls.__members__.items() if each is member)
+        recorded = (known.members.get(stored_names(cls).get(it, it)) for it in names if known)
+        return any(each and each.value == repr(member.value) for each in recorded)
+
     def describe_unreadable(self, cls: Any) -> str:
         """Say why this code cannot read the instances that the code in force writes, or return ""."""
         if (known := self.schema.in_force.classes.get(self.tags[cls])) is None:
@@ -155,6 +164,27 @@ class Gaps:
         if not self._is_recorded:  # Then only the history is certain.
             lacking = (each for each in fields if each.stored_name in self.lost_names(cls))
         return next(filter(None, (self.describe_lacking(cls, it, others) for it in lacking)), "")
+
+
+class _NamedMember(MemberShape):
+    """A member that is read by its value only if that has the same meaning in this code.
+
+    Nothing refuses a client in whose code another member has the value. It gets `Unknown`.
+    """
+
+    def __init__(self, cls: Any, gaps: Gaps) -> None:
+        super().__init__(cls)
+        self._gaps: Final = gaps
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        member = super().build(empty, names, parts)
+        # A combination of flags is named "A|B". The writer may also have an alias that this code lacks.
+        is_named = names[0] in self.cls.__members__ or (
+            {*names[0].split("|")} == {*(member.name or "").split("|")}
+        )
+        if not (is_named or self._gaps.is_member_in_force(member)):
+            raise ValueError(f"{names[0]} is not {member!r}")
+        return member
 
 
 class ReturnedClasses(Classes):
@@ -208,6 +238,8 @@ class ReturnedClasses(Classes):
         for field in layout.added:
             if problem := self._gaps.describe_lacking(layout.shape.cls, field, layout.removed):
                 raise UnsupportedValue(problem)
+        if isinstance(layout.shape, MemberShape) and layout.shape.cls in self.declared:
+            return layout._replace(shape=_NamedMember(layout.shape.cls, self._gaps))
         return layout
 
     def _default_of(self, cls: Any, field: RecordField) -> Any:
