@@ -516,6 +516,8 @@ class Runner:
             check()  # The command may have replaced the budget's error with its own.
             raise
         self.settings.require_unchanged()
+        if transaction.events:
+            self.returned.require_retirements(transaction.events)
         if not has_caller:
             result = None
         elif isinstance(result, ERROR_RESULTS):

@@ -14,7 +14,8 @@ recorded yet, and a rollout must not stop the calls of new members. So the reade
 is a constant and is the one that will be recorded.
 
 A field that is *retired* is no longer written. Its header says so, and later the history does, so
-older code never takes it for a field that the writer did not have yet.
+older code never takes it for a field that the writer did not have yet. Until the retirement is in
+force, a command waits if its result or one of its events would lack the field.
 
 Each record has its own `Returned`, which never changes.
 """

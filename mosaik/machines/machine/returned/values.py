@@ -1,6 +1,6 @@
 """`Returned`: how one machine's code writes and reads what it returns, while one record is in force."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from typing import Any, Final, Literal, get_args
 
@@ -76,15 +76,18 @@ class Returned:
     @cached_property
     def awaiting_retirement(self) -> dict[type, str]:
         """The field that a command's result would lack, although other members may still read it."""
+        return self._problems_of_calls(self._retiring)
+
+    @cached_property
+    def _retiring(self) -> dict[str, str]:
+        """A field that this code has retired and the record still has, by the tag of its class."""
         gaps = self._gaps
-        return self._problems_of_calls(
-            {
-                tag: f"{cls.__name__}.{field.name}"
-                for cls, tag in gaps.tags.items()
-                for field in described_fields(cls)
-                if gaps.is_retired(field) and gaps.is_in_force(cls, field)
-            }
-        )
+        return {
+            tag: f"{cls.__name__}.{field.name}"
+            for cls, tag in gaps.tags.items()
+            for field in described_fields(cls)
+            if gaps.is_retired(field) and gaps.is_in_force(cls, field)
+        }
 
     def _problems_of_calls(self, by_tag: dict[str, str]) -> dict[type, str]:
         """Leave out the queries. A member answers those with its own code, whatever the record says."""
@@ -125,6 +128,19 @@ class Returned:
         if not (encoded := self._events.encode(value)):
             raise CodecError(self._events.describe_problem(value, f"the event {key!r:.100}"))
         return key, encoded
+
+    def require_retirements(self, events: Iterable[tuple[str, bytes]]) -> None:
+        """Raise `AdditionNotInForce` if an event lacks a field that other code, or a rollback, would need."""
+        for key, encoded in events if self._retiring else ():
+            if not self._without_retiring.encode(self.codec.read(encoded)):
+                fields = ", ".join(self._retiring.values())
+                raise AdditionNotInForce.of(
+                    f"the event {key!r:.100} needs the retirement of {fields}"
+                )
+
+    @cached_property
+    def _without_retiring(self) -> ReturnedCodec:
+        return self._codec({*self._gaps.tags.values()} - self._retiring.keys(), _advise_annotation)
 
     def event_reader(self, of: Any) -> Callable[[bytes], Any]:
         """Return what decodes the value of an event, and raises `CodecError` unless it has this type.
