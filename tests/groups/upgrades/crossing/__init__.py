@@ -1,0 +1,1 @@
+"""Every edit of a type, crossed with every role that the type can have. `crossing` has the theory."""

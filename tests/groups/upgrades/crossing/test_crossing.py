@@ -1,0 +1,107 @@
+"""No edit changes a value in any role, and the edits that the documentation allows are accepted.
+
+``MOSAIK_CROSSING=1`` selects another seed, which draws other kinds of class, shapes and groups.
+"""
+
+import os
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import pytest
+
+from mosaik.machines.machine.indexes.entries import entry_of
+from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
+from mosaik.machines.machine.returned.values import Returned
+from mosaik.schema.compare import _Arguments, _Comparison
+from tests.groups.upgrades.crossing.crossing import draw_case, run_case
+from tests.groups.upgrades.crossing.edits import EDITS
+from tests.groups.upgrades.crossing.roles import COMBINATIONS
+from tests.planting import Change, edits, returns, skips
+
+SEED: Final = int(os.environ.get("MOSAIK_CROSSING", "0"))
+
+
+def cross(edit: str, combinations: Sequence[Sequence[str]], seed: int = SEED) -> Counter[str]:
+    """Run the cases of an edit, and count what they have exercised."""
+    counts = Counter[str]()
+    for roles in combinations:
+        if (case := draw_case(EDITS[edit], roles, seed)) is not None:
+            print(f"--- {case}")
+            counts += run_case(case, seed)
+    return counts
+
+
+def test_added_member_of_a_key_is_recorded() -> None:
+    assert cross("add a member", [("table_key",)])["recorded release"]
+
+
+def test_replaced_enum_is_refused_in_several_roles() -> None:
+    assert cross("replace an enum", [("stored", "index", "timer")])["refused release"]
+
+
+def test_renamed_field_of_a_result_is_refused() -> None:
+    assert cross("rename a field without a mark", [("result",)])["refused release"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit", EDITS)
+def test_edit_is_refused_or_keeps_its_values_in_every_role(edit: str) -> None:
+    print(cross(edit, COMBINATIONS))
+
+
+#: Each bug, an edit and a role that reveal it, and what the failure must say.
+BUGS: Final[dict[str, tuple[Change, str, str, str]]] = {
+    "an argument may get another enum": (
+        returns(_Arguments._meanings, ()),
+        "replace an enum",
+        "timer",
+        "has changed",
+    ),
+    "a struct may exchange its keys": (
+        edits(_Arguments._record, "if key in new.fields and keys", "if False and keys"),
+        "swap the encoded names of two fields",
+        "task",
+        "has changed",
+    ),
+    "an index goes by the class of a value": (
+        edits(entry_of, "of is not None", "False"),
+        "reorder members",
+        "index",
+        "(misses rows|cannot read)",
+    ),
+    "a missing field has the default of the code": (
+        edits(ReturnedClasses._default_of, "self._gaps.recorded_default(cls, field)", "None"),
+        "add a field, and then change its default",
+        "event",
+        "has changed",
+    ),
+    "a client reads a member by its value": (
+        returns(Gaps.is_member_in_force, True),
+        "replace a member",
+        "rejection",
+        "has changed",
+    ),
+    "a canary emits an event without a retired field": (
+        skips(Returned.require_retirements),
+        "retire a field",
+        "event",
+        "must work",
+    ),
+    "a new member of an enum is refused": (
+        edits(_Comparison._members, "Change(Kind.ADDED,", "Change(Kind.UNKNOWN,"),
+        "add a member",
+        "set_item",
+        "must be accepted",
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_crossing_detects_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    bug, edit, role, symptom = BUGS[name]
+    bug.plant(monkeypatch)
+    with pytest.raises(AssertionError, match=f"^.*{symptom}"):  # noqa: PT012
+        for seed in range(10):  # A bug may need a certain kind of class.
+            cross(edit, [(role,)], seed)
