@@ -11,6 +11,7 @@ from mosaik.coordination import watch
 from mosaik.errors import CodecError, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
+from mosaik.machines.machine.returned.values import Returned
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
 from tests.client.member import member
@@ -25,7 +26,7 @@ from tests.machines.machine.returned.shop import (
     names_of,
     shop,
 )
-from tests.planting import edits, returns
+from tests.planting import edits, returns, skips
 
 FIRST = shop()
 
@@ -191,6 +192,7 @@ def test_planted_leader_that_does_not_wait_applies_what_old_members_cannot_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     edits(Runner._evaluate, "if has_caller and (field", "if False and (field").plant(monkeypatch)
+    skips(Returned.require_retirements).plant(monkeypatch)  # The command also emits its result.
     harness = Group([], RETIRED, rollout=True).harness
     machine: Any = type(harness.machine)
     harness.execute(machine.pay(700))
