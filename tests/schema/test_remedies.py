@@ -497,6 +497,13 @@ STORED_CASES: Final = [
     ),
 ]
 RETURNED_CASES: Final = [
+    Case(
+        STORED[Kind.FIELD_RESERVED],
+        'StoredAs("fax_2")',
+        [FAX, order("fax: Annotated[int, Retired()] = 0"), order()],
+        order("fax: str = ''"),
+        [order("fax: Annotated[str, StoredAs('fax_2')] = ''")],
+    ),
     *(case._replace(rule=RETURNED[kind]) for kind, case in NAMED_CASES),
     NO_DEFAULT._replace(rule=verdicts._NO_DEFAULT_OF_RETURNED, remedy=NO_DEFAULT.remedy[:1]),
     Case(
@@ -721,7 +728,7 @@ def cases() -> Iterator[Any]:
     ):
         for number, case in enumerate(listed):
             # A field has no union only where something else than its rows takes it.
-            is_for_calls = case.edit == order("fax: str = ''")
+            is_for_calls = case.quote == "Add one with another name"
             yield pytest.param(
                 case,
                 f"{roles} sent" if is_for_calls else roles,
@@ -759,7 +766,7 @@ def test_copy_for_calls_keeps_its_place_in_a_union_by_its_tag() -> None:
 
 def test_each_refusing_rule_has_a_case() -> None:
     defined: list[Any] = [*vars(verdicts).values()]
-    defined += [rule for each in defined if type(each) is dict for rule in each.values()]
+    defined += [rule for each in defined if each.__class__ is dict for rule in each.values()]
     rules = {each for each in defined if isinstance(each, verdicts._Rule)}
     refusing = {each for each in rules if each.verdict is Verdict.NEEDS_MARK}
     followed = {each.rule for each in (*STORED_CASES, *RETURNED_CASES, *SENT_CASES)}

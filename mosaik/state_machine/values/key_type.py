@@ -130,10 +130,9 @@ class KeyType:
     def _remedy(self, given: Any) -> str:
         if not self._tuples:
             return "convert it"
-        if not isinstance(given, tuple):
+        if not issubclass(given.__class__, tuple):
             return "write a tuple of one item as (item,)"
-        parts: Any = given
-        items = zip(self._tuples[0].items, parts, strict=False)
+        items = zip(self._tuples[0].items, given, strict=False)
         misfits = (
             of._remedy(it) for of, it in items if of._convert(it, is_bound=True) is _NO_MATCH
         )
@@ -193,13 +192,12 @@ class KeyType:
 
         A longer tuple may follow each of those. Raise `TypeError` for a short one that is not at the end.
         """
-        if type(prefix) is not tuple or not prefix:
+        if prefix.__class__ is not tuple or not prefix:
             return 0
-        parts: Any = prefix
         counts: list[int] = []
         for each in self._tuples:
-            if types := each.item_types(len(parts), may_be_short=True):
-                *closed, last = map(KeyType._short_tuples, types, parts)
+            if types := each.item_types(len(prefix), may_be_short=True):
+                *closed, last = map(KeyType._short_tuples, types, prefix)
                 counts += [] if any(closed) else [last]
         if not counts and self._is_strict:
             raise TypeError(
@@ -208,12 +206,11 @@ class KeyType:
         return min(counts, default=0)
 
     def _short_tuples(self, part: Any) -> int:
-        if type(part) is not tuple or not self._tuples:
+        if part.__class__ is not tuple or not self._tuples:
             return 0
-        parts: Any = part
-        inner = self.open_tuples(parts)
+        inner = self.open_tuples(part)
         is_whole = any(
-            each.item_types(len(parts), may_be_short=False) is not None for each in self._tuples
+            each.item_types(len(part), may_be_short=False) is not None for each in self._tuples
         )
         return inner + 1 if inner or not is_whole else 0
 

@@ -19,6 +19,7 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
+from tests.groups.upgrades.support import Nodes
 from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import Change, edits, returns
 
@@ -222,6 +223,27 @@ def test_widened_keys_can_be_stored_although_they_need_one_row(of: str, key: str
     assert set(harness.machine.it) == {1, datetime.min}  # noqa: DTZ901
 
 
+@pytest.mark.slow
+async def test_group_takes_reads_and_writes_at_each_step_of_the_rollout(nodes: Nodes) -> None:
+    old, new = code("str", KIND, BY_KIND), code("Kind", KIND, BY_KIND, TABLE)
+    members = await nodes.form(old(), old(), old())
+    codes = [old] * 3
+    for step, restarted in enumerate(members):
+        await restarted.restart(new())
+        codes[step] = new
+        for at, (node, own) in enumerate(zip(members, codes, strict=True)):
+            await node.group.execute(own.run(f"self.orders['{step}{at}'] = Order(1, k('shop'))"))
+            seen = await node.group.query(
+                own.read("{type(it.kind) is K for it in self.orders.values()}")
+            )
+            assert seen == "{True}"
+    await members[0].group.upgrade()
+    assert (
+        await members[1].group.query(new.read("type(self.orders).__name__, len(self.by)"))
+        == "('TableView', 9)"
+    )
+
+
 def check_backfill() -> None:
     harness = with_rows(release(COUNT), 5)
     harness.restart(release(COUNT, TABLE), rollout=True)
@@ -256,7 +278,7 @@ def test_unfinished_index_is_built_again_over_the_table() -> None:
 @pytest.mark.parametrize(
     ("change", "check"),
     [
-        (returns(Transition.convert, set()), lambda: check_place(*PLACES[3])),
+        (returns(Transition.convert, set[str]()), lambda: check_place(*PLACES[3])),
         (
             edits(PendingConversion.as_stored, "stored if read == meant", "change if True"),
             lambda: check_place(*PLACES[3]),

@@ -89,7 +89,7 @@ def each_form(of: Any, check: Callable[[Any], None]) -> None:
     """Check an empty table as a view, as an assigned one, as a copy, and in a machine without a group."""
 
     def assigned(machine: Any) -> None:
-        machine.a = {}
+        machine.a = dict[Any, int]()
         check(machine.a)
 
     Replicas(a=(Table[of, int], {})).changes(lambda it: check(it.a))
@@ -185,6 +185,10 @@ def test_row_of_another_type_fails_a_range_and_can_be_removed() -> None:
     assert replicas.read(lambda it: [*it.a.range(start="open")]) == [(Status.OPEN, 1)]
 
 
+def unconverted(_: KeyType, key: Any) -> Any:
+    return key
+
+
 def indexed(of: Any) -> Replicas:
     row = make_dataclass("Row", [("field", of)])
     index: Any = Annotated[Table[tuple[of, int], int], IndexOf("rows", "field")]
@@ -218,8 +222,8 @@ def test_index_has_each_row_under_the_declared_type_or_refuses_it() -> None:
 
 
 def test_planted_index_without_conversion_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(KeyType, "key", lambda _, key: key)
-    assert next(skipped_rows())
+    monkeypatch.setattr(KeyType, "key", unconverted)
+    assert [*skipped_rows()]
 
 
 def test_unique_index_takes_a_member_and_its_value_for_one_key() -> None:
@@ -266,7 +270,7 @@ def test_misfit_in_an_indexed_field_fails_also_under_a_leader_that_lacks_the_ind
 def built_without_conversion(cents: str) -> Any:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(declaration, "text_of", str)
-        patch.setattr(KeyType, "key", lambda _, key: key)
+        patch.setattr(KeyType, "key", unconverted)
         harness: Any = MachineHarness(earlier := release(BY_CENTS))
         harness.execute(earlier.run(f"self.orders['a'] = Order({cents})"))
         assert repr(harness.machine.by) == f"Table({{({cents}, 'a'): 'a'}})"

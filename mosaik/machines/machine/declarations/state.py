@@ -231,7 +231,9 @@ def _without_retired(classes: Classes, version: int) -> Classes:
     return classes
 
 
-def _describe_keys(of: Any, default: Mapping[Any, Any]) -> str:
+def _describe_keys(of: Any, default: Any) -> str:
+    if not issubclass(default.__class__, Mapping):
+        return "a Table needs none"
     try:
         if (key_type := _key_type(of)) is not None:
             deque(map(key_type.key, default), 0)
@@ -243,7 +245,7 @@ def _describe_keys(of: Any, default: Mapping[Any, Any]) -> str:
 def describe_mismatch(of: Any, default: Any) -> str:
     """Describe why a default is not of its type, as far as the codec of commands can tell."""
     if class_in(of) is Table:
-        return _describe_keys(of, default) if isinstance(default, Mapping) else "a Table needs none"
+        return _describe_keys(of, default)
     if class_in(of) in _CONTAINERS and not isinstance(default, class_in(of)):
         return f"it is a {type(default).__name__}, not a {class_in(of).__name__}"
     try:

@@ -227,7 +227,7 @@ class _Walk:
 
     def _text(self, text: str, of: Type) -> Any:
         if isinstance(text, Enum):
-            is_allowed = self._tags.get(type(text)) in map(tag_of, of)
+            is_allowed = self._tags.get(type(text)) in {*map(tag_of, of)}
             return text if is_allowed or not any(map(is_text, of)) else str.__str__(text)
         if _allows_text(of, text):
             return text

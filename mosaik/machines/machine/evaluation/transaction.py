@@ -398,7 +398,11 @@ def assigned_form(attribute: Attribute, value: Any, key_types: Mapping[str, KeyT
     if isinstance(value, ContainerView) and attribute.has_rows(value.__class__):
         return value
     stored = attribute.stored(value)
-    if type(stored) is Table and attribute.label in key_types:
+    if (
+        stored.__class__ is Table
+        and not isinstance(stored, ContainerView)
+        and attribute.label in key_types
+    ):
         convert_keys(stored, key_types[attribute.label])
     return stored
 

@@ -135,9 +135,8 @@ class Transition:
         if self._rows.heads[name][0] == SORTED:
             return
         with closing(Transaction(self._workspace, self._access())) as transaction:
-            if not isinstance(stored := transaction.get(name), Mapping):
+            if not issubclass((mapping := transaction.get(name)).__class__, Mapping):
                 return
-            mapping: Any = stored
             try:
                 transaction.set(name, Table(mapping.items()))
             except TypeError:

@@ -172,7 +172,7 @@ class TableView(_MappingView, Table[Any, Any]):
         ContainerView._add(self, key, value)
 
     def copy(self) -> Any:
-        return Table.copy(self)
+        return Table[Any, Any].copy(self)
 
     def _first_place(self, low: bytes, high: bytes) -> bytes | None:
         return self._elements.rows.first_place(low, high)

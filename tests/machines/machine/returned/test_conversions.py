@@ -47,8 +47,7 @@ NEW: Final = release(("str, str, dict", "Kind, Kind, Table"), source=SOURCE)
 
 
 def _shown(values: Any) -> str:
-    result, event, rejection = values
-    return repr((result, event, vars(rejection)))
+    return f"{values[0]!r} {values[1]!r} {values[2].kind!r}"
 
 
 def _read(writer: Any, reader: Any, record: Any) -> Any:
