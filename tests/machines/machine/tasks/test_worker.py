@@ -10,7 +10,6 @@ import pytest
 
 from mosaik import Retry, TaskRun, command
 from mosaik.consensus.raft import transfer
-from mosaik.errors import AdditionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.task_execution import Execution
@@ -236,15 +235,15 @@ async def test_plain_function_has_its_own_thread_and_a_blocking_group(nodes: Nod
 async def test_new_task_waits_for_every_member(nodes: Nodes) -> None:
     await nodes.form(Bare(), Bare(), Bare())
     group = await nodes[0].restart(Ticking())
-    await (await nodes.by_role())[0].group.transfer_leadership(nodes[0].peer)
-    with pytest.raises(AdditionNotInForce, match="enqueues the task job"):
-        await group.execute(Office.add("a"))
+    await nodes[1].restart(Ticking())
+    await nodes[2].group.close()
+    waiting = group.execute(Office.add("a"))
+    leaders = [node.group._running.host.deferrals for node in nodes[:2]]
+    await until(lambda: any("enqueues the task job" in each.reason for each in leaders))
     assert not tasks_of(nodes[0])
-    for node in nodes[1:]:
-        await node.restart(Ticking())
-    await group.upgrade()
-    await group.execute(Office.add("a"))
-    await until(lambda: nodes[0].machine.finished == ["a", "tick"])
+    nodes[2].start(Ticking())
+    await waiting
+    await until(lambda: nodes[0].machine.finished in (["a", "tick"], ["tick", "a"]))
 
 
 class Extended(Office):
