@@ -21,7 +21,7 @@ from mosaik.schema.calls.names import describe_call
 from mosaik.schema.calls.retired import recorded_trees
 from mosaik.schema.change import Verdict
 from mosaik.schema.compare import Change, Kind, compare
-from mosaik.schema.model import Role, Schema, tag_of
+from mosaik.schema.model import ANY, Role, Schema, tag_of
 from mosaik.schema.recorded import read_record, require_well_formed
 from mosaik.schema.verdicts import judge
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -32,6 +32,7 @@ _MAX_LISTED: Final = 5
 _MISREAD: Final = frozenset(
     (
         Kind.RETYPED,
+        Kind.NO_UNION,
         Kind.KIND_CHANGED,
         Kind.ENUM_VALUES,
         Kind.ENUM_REPLACED,
@@ -138,12 +139,13 @@ def _misread_calls(change: Change, ours: Schema, in_force: Schema) -> list[str]:
         return []
     if change.call:
         return [change.call]
+    is_returned = change.roles & (Role.RETURNED | Role.QUERY_RETURNED)
     names: list[str] = []
     for name, call in ours.calls.items() if tag else ():
-        types = [call.result] if change.roles & (Role.RETURNED | Role.QUERY_RETURNED) else []
-        types += (
-            call.arguments.values() if call.is_query and Role.QUERY_SENT in change.roles else ()
-        )
-        if (call.is_query or not is_dropped) and tag in map(tag_of, ours.reachable(types)):
+        found = ours.reachable([call.result] if is_returned else [])
+        may_be_any = ANY in found
+        if call.is_query and Role.QUERY_SENT in change.roles:
+            found |= ours.reachable(call.arguments.values())
+        if (call.is_query or not is_dropped) and (may_be_any or tag in map(tag_of, found)):
             names.append(name)
     return names

@@ -11,7 +11,8 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
 MAX_MACHINE_VERSION: Final = 1000
 _MAX_PROTOCOL: Final = 0xFFFF
-MAX_RECORD_BYTES: Final = 256 * 1024
+#: A record must fit the handshake of a bond, and the header of a snapshot.
+MAX_RECORD_BYTES: Final = 768 * 1024
 _MAX_LISTED: Final = 5
 
 MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]

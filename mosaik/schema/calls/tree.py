@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
+from mosaik.errors import ConfigError
 from mosaik.schema.calls.labels import covers, kind_of, kind_of_constant, limits_of
 from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.schema.model import Schema
@@ -174,7 +175,7 @@ class Tree:
     """The commands and tasks of a schema, or else its queries. It is shared, so do not change it.
 
     It has the `calls` by name, the `parts` by path, and all `records`. A schema that names a class which it
-    lacks raises `LookupError`, and one with too many parts `ValueError`.
+    lacks raises `LookupError`, and one with too many parts `ConfigError`.
     """
 
     def __init__(
@@ -267,7 +268,10 @@ class _Builder:
 
     def part(self, path: str, slot: Slot) -> Part:
         if len(self._tree.parts) >= MAX_PARTS:
-            raise ValueError(f"the calls have more than {MAX_PARTS} arguments, fields and items")
+            raise ConfigError(
+                f"the calls have more than {MAX_PARTS} arguments, fields and items, if each use of a "
+                "class is counted. Let them take smaller classes, or ids"
+            )
         part = self._tree.parts[path] = Part(path, self._call, slot, labels={*slot.labels})
         for tag, prefix in slot.enums.items():
             self._add_enum(part, tag, prefix)

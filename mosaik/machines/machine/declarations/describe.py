@@ -132,6 +132,7 @@ def describe(
     listed = describer.union(events), describer.union(rejections)
     described |= describer.calls([each for each in calls if each.kind is CallKind.QUERY])
     schema = Schema(attributes, describer.classes(), dict(sorted(described.items())), *listed)
+    schema = schema.without_unused()
     return Described(schema, describer.declared, Trees(schema))
 
 

@@ -25,6 +25,7 @@ from mosaik.primitives.machine_record import (
     machine_record_of,
 )
 from mosaik.schema.change import SchemaChange, addition, needs_mark
+from mosaik.schema.recorded import require_well_formed
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 
@@ -66,11 +67,13 @@ class MachineCode:
         for version in versions:
             try:
                 record = replace(self.record(version), protocol=SUPPORTED.highest)
-                machine_record_codec.decode(machine_record_codec.encode(record))
+                require_well_formed(
+                    machine_record_codec.decode(machine_record_codec.encode(record))
+                )
             except CodecError as error:
                 raise ConfigError(
                     f"the schema of version {version} of {self._name} cannot be recorded in the log: "
-                    f"{error}. Declare fewer fields, or divide the commands among several machines"
+                    f"{error}. Declare fewer classes and calls, or divide them among several machines"
                 ) from error
 
     def record(self, version: int) -> MachineRecord:

@@ -1,0 +1,93 @@
+"""A client sends no call whose arguments or result the member's code would read as other values."""
+
+import pytest
+
+from mosaik.client import schemas
+from mosaik.errors import GroupMismatch, VersionNotInForce
+from tests.groups.upgrades.test_calls import rollout
+from tests.planting import returns
+from tests.schema.calls.support import release
+from tests.schema.test_roles import large_release
+
+SOURCE = """
+Speed = enum.Enum("Speed", "SLOW FAST")
+@dataclass
+class Summary:
+    total: int = 0
+class Shop(Machine, name="shop"):
+    paid: int = 0
+    @command
+    def pay(self, cents: int) -> int:
+        self.paid += cents
+        return cents
+    @query
+    def summary(self) -> Summary:
+        return Summary(self.paid)
+    @query
+    def name_of(self, speed: Speed) -> str:
+        return speed.name
+    @query
+    def paid_so_far(self) -> int:
+        return self.paid
+"""
+OLD = release(SOURCE)
+ANOTHER_ENUM = ('"Speed", "SLOW FAST"', '"Priority", "HIGH LOW"')
+#: An edit that no member refuses, and the query that it breaks for older clients.
+EDITS = {
+    "another enum": (ANOTHER_ENUM, OLD.Shop.name_of(OLD.Speed.SLOW)),
+    "renumbered": (("SLOW FAST", "FAST SLOW"), OLD.Shop.name_of(OLD.Speed.SLOW)),
+    "renamed field": (("total:", "amount:"), OLD.Shop.summary()),
+    "retyped field": (("total: int", "total: float"), OLD.Shop.summary()),
+}
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("name", EDITS)
+@pytest.mark.parametrize("members", [1, 3])
+def test_edited_query_is_refused_for_an_old_client_and_the_others_work(
+    name: str, members: int
+) -> None:
+    edit, query = EDITS[name]
+    with rollout(OLD) as group:
+        group.deploy(release(SOURCE, edit), *group.nodes[:members], leader=group.nodes[0])
+        client = group.client(OLD)
+        assert group.execute(client, OLD.Shop.pay(700)) == [700]
+        with pytest.raises(VersionNotInForce, match=r"the query Shop\.|Summary\.total"):
+            client.run(lambda it: it.query(query))
+        assert client.run(lambda it: it.query(OLD.Shop.paid_so_far())) == 700
+
+
+def test_command_whose_result_was_retyped_since_is_not_sent() -> None:
+    new = release(SOURCE, ("cents: int) -> int", "cents: int) -> str"))
+    with rollout(new) as group:
+        client = group.client(OLD)
+        (refused,) = group.execute(client, OLD.Shop.pay(700))
+        assert isinstance(refused, VersionNotInForce)
+        assert "the result of command Shop.pay" in str(refused)
+        assert client.run(lambda it: it.query(OLD.Shop.paid_so_far())) == 0
+
+
+def test_client_whose_command_takes_another_enum_is_refused() -> None:
+    taken = ("cents: int", "cents: int, speed: Speed")
+    with rollout(release(SOURCE, taken)) as group:
+        client = group.client(release(SOURCE, taken, ANOTHER_ENUM))
+        with pytest.raises(GroupMismatch, match=r"holds Speed\.SLOW would run with Priority\.HIGH"):
+            client.run(lambda it: it.connect())
+
+
+@pytest.mark.slow
+def test_large_description_reaches_members_clients_and_snapshots() -> None:
+    code = large_release(740)
+    with rollout(code) as group:
+        cluster, leader = group.cluster, group.cluster.leader
+        client = group.client(code)
+        assert group.execute(client, code.Shop.pay()) == [None]
+        cluster.run(leader, cluster.group(leader).snapshot())
+        group.deploy(code, leader, leader=leader)
+        assert group.execute(leader, code.Shop.pay()) == [None]
+
+
+def test_client_that_compares_no_queries_fails_the_test(monkeypatch: pytest.MonkeyPatch) -> None:
+    returns(schemas._misread_calls, []).plant(monkeypatch)
+    with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
+        test_edited_query_is_refused_for_an_old_client_and_the_others_work("another enum", 3)
