@@ -111,9 +111,12 @@ def _refused_calls(
                 "code. `mosaik schema check` says what a change needs"
             )
     in_force = Schema() if record is None else read_record(record).calls.without_retired()
+    # Fields that the group has or had. If the member's code lacks one, a gap is not its default.
+    known = {(tag, name) for tag, cls in in_force.classes.items() for name in cls.fields}
+    known |= {(tag, it) for tag, names in contents.history.retired_fields.items() for it in names}
     refused: dict[str, str] = {}
     for change in changes:
-        for name in _misread_calls(change, ours, in_force):
+        for name in _misread_calls(change, ours, known):
             call = describe_call(ours.calls[name].kind, commands.machine, name)
             refused.setdefault(
                 name, f"the {call} as this code has it: they differ in {change.subject}"
@@ -128,12 +131,10 @@ def _refusals(changes: list[Change], version: int, flaw: Callable[[str], str]) -
     return [each.text for each in judged if each.verdict is Verdict.NEEDS_MARK]
 
 
-def _misread_calls(change: Change, ours: Schema, in_force: Schema) -> list[str]:
+def _misread_calls(change: Change, ours: Schema, known: set[tuple[str, str]]) -> list[str]:
     """Return the calls whose arguments or results would get other values because of a change."""
-    tag, field = change.field
-    # The member's code has dropped the field, so a reader would take the gap for a default.
-    is_dropped = change.kind is Kind.FIELD_ADDED and tag in in_force.classes
-    is_dropped = is_dropped and field in in_force.classes[tag].fields
+    tag = change.field[0]
+    is_dropped = change.kind is Kind.FIELD_ADDED and change.field in known
     is_renamed = change.kind is Kind.MEMBER_REPLACED and Role.QUERY_SENT in change.roles
     if not (change.kind in _MISREAD or is_dropped or is_renamed):
         return []

@@ -124,7 +124,9 @@ class Part:
 
     def lacks(self, other: "Part") -> list[str]:
         """Return the members of another part that have a value which this one does not allow."""
+        # The `str` of a `TextForm` takes only the texts of its members.
         general = [it for it in self.labels if not kind_of_constant(it)]
+        general = [it for it in general if it != "str" or not self.has_text_form]
         missing = other.members - self.members
         return sorted(it for it in missing if not any(covers(wide, it) for wide in general))
 

@@ -449,7 +449,7 @@ BUGS: dict[str, tuple[Change, Callable[[], None]]] = {
         test_name_of_a_deleted_part_returns_only_with_its_type,
     ),
     "hides deleted parts from clients": (
-        edits(ClientService._describe, " | deleted", ""),
+        edits(ClientService._declare, "arguments=deleted", "arguments={}"),
         test_old_client_timer_and_key_outlast_the_deleted_line,
     ),
     "uses up the key": (
