@@ -262,22 +262,12 @@ EDITS: Final = {
         2.0,
     ),
     "str to a StrEnum": Case(
-        retyped(
-            "region: str",
-            "region: str | Region",
-            "region: Region",
-            "for it in self.orders.values(): it.region = Region(it.region)",
-        ),
+        [Step(IF_DATA_FITS, [("region: str", "region: Region")])],
         "self.orders[1].region.name",
         "EU",
     ),
     "dict to Table": Case(
-        retyped(
-            "stock: dict[str, int]",
-            "stock: dict[str, int] | Table[str, int]",
-            "stock: Table[str, int]",
-            "self.stock = Table(self.stock)",
-        ),
+        [Step(IF_DATA_FITS, [("stock: dict[str, int]", "stock: Table[str, int]")])],
         "[*self.stock.range()]",
         [("bolt", 2), ("nut", 1)],
     ),
