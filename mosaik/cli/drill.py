@@ -125,7 +125,7 @@ def _isolate(config: Config, directory: Path, machine: str | None) -> Config:
             url=_STORE, rows=config.storage.rows, row_memory=config.storage.row_memory
         ),
         snapshots=SnapshotsSection(enabled=False),
-        group=replace(config.group, machine=machine or config.group.machine),
+        group=replace(config.group, machine=machine or config.group.machine, ticket_file=None),
         consensus=replace(config.consensus, safe_mode=True, leadership=None),
     )
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import socket
 import tempfile
 from datetime import UTC, datetime, timedelta
@@ -41,6 +42,11 @@ class Shop(Machine, name="shop", tasks=[mail]):
     @command
     def remind(self) -> None:
         effects.append("timer")
+
+
+class Fragile(Shop):
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        assert "FRAGILE" not in os.environ, (context, origin)
 
 
 class Own(Counter):
@@ -182,6 +188,30 @@ def test_drill_fails_if_the_machine_cannot_replay_the_log(
     monkeypatch.setattr(Own, "apply", lambda *_: 1 // 0)
     assert main(["drill", "--machine", f"{__name__}:Own"]) == 1
     assert "ZeroDivisionError" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_drill_fails_if_the_machine_cannot_begin_a_new_cluster(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_production("Fragile", Fragile.order())
+    monkeypatch.setenv("FRAGILE", "1")
+    monkeypatch.setattr(drill, "_STALL_TIMEOUT", 1)
+    assert main(["drill"]) == 1
+    assert "on_new_cluster" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_drill_needs_no_ticket_of_its_own(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert main(["key", "generate", "issuer.key", "--kind", "es256", "--public", "issuer.pub"]) == 0
+    monkeypatch.setenv("MOSAIK_GROUP__ISSUER_KEYS", "issuer.pub")
+    run_production("Counter", Counter.Increment(1))
+    monkeypatch.setenv("MOSAIK_GROUP__TICKET_FILE", "unreadable.ticket")
+    capsys.readouterr()
+    assert main(["drill"]) == 0
+    assert not capsys.readouterr().err
 
 
 @pytest.mark.slow_variants

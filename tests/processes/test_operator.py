@@ -68,6 +68,7 @@ async def test_running_node_can_be_inspected_backed_up_and_restored(tmp_path: Pa
         file, written = tmp_path / "the.backup", list[int]()
         writing = asyncio.create_task(keep_writing(node, written))
         backup = await mosaik("backup", str(file), "--config", str(node._config_file))
+        assert backup.pop("points")
         assert backup == {"file": str(file), "bytes": file.stat().st_size}
         writing.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
-from unittest.mock import AsyncMock
+from unittest.mock import ANY, AsyncMock
 
 import click
 import pytest
@@ -121,6 +121,7 @@ async def test_administration_commands_print_tables_and_json(shell: Shell) -> No
     assert await shell.json("backup a.backup") == {
         "file": str(Path.cwd() / "a.backup"),
         "bytes": Path("a.backup").stat().st_size,
+        "points": [{"group": shell.group.id.hex(), "index": shell.group.applied, "time": ANY}],
     }
     assert "exists already" in await shell.run(f"backup a.backup --member {peer.short}", 1)
     assert await shell.json("upgrade") == {"machine_version": 2, "recorded": []}

@@ -1,6 +1,7 @@
 """Ship a continuous backup through faults, restore it, and print the counters as JSON. Needs rclone."""
 
 import argparse
+import logging
 
 from tests.processes.backups.run import Sizes, run
 from tests.processes.support.campaign import print_counts
@@ -14,6 +15,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0)
     options = vars(parser.parse_args())
     seed = options.pop("seed")
+    logging.getLogger("mosaik.admin").setLevel(logging.ERROR)  # Each restore gives the same advice.
     print_counts("backups", lambda path: run(path, Sizes(**options), seed))
 
 
