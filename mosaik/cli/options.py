@@ -11,6 +11,7 @@ from typing import Any, Final
 import click
 
 from mosaik.cli.config import DEFAULT_FILE, load_config, load_group
+from mosaik.config import Config
 from mosaik.primitives.encryption import read_keys, using_keys
 
 GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
@@ -40,6 +41,11 @@ def _config_file() -> str | None:
     """Return the value of `offline_config_option`."""
     context = click.get_current_context(silent=True)
     return context.meta.get(_CONFIG_KEY) if context is not None else None
+
+
+def offline_config() -> Config:
+    """Return the settings that `offline_config_option` selects."""
+    return load_config(_config_file(), {})
 
 
 def group_id_of(group: str, config_file: str | None = None) -> str:

@@ -5,7 +5,7 @@ Only `mosaik log convert` imports this package.
 Theory of operation
 -------------------
 A log is converted entry by entry, because a snapshot lacks the acknowledged commands after it. No command
-runs, and no class of the application is needed. `run` reads the backups three times, as streams:
+runs. `run` reads the backups three times, as streams:
 
 1. It verifies them, and `choice` finds the log of each group that has everything acknowledged.
 2. It converts those logs and keeps only their headers, which have the digest of the snapshot and the checksum
@@ -13,5 +13,6 @@ runs, and no class of the application is needed. `run` reads the backups three t
 3. It converts them again, and writes each after its header.
 
 `old_formats` reads what has changed. `log` converts one log, with `record` for the record of its machine and
-`rows` for the state of a `Machine`. `times` and `tags` convert the two kinds of value that have a new form.
+`rows` for the state of a `Machine`. Such a machine's record is made by `description`, which needs its code,
+and by `deleted`. `times` and `tags` convert the two kinds of value that have a new form.
 """

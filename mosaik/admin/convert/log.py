@@ -10,7 +10,7 @@ record, so that one schema describes all calls. Any other machine replays its co
 are. It sees the new checksums, and `KeyValue` derives the ids of its leases from one of them.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, Final, cast
 
@@ -19,6 +19,7 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 from mosaik.admin.convert.old_formats import (
+    NEW_SNAPSHOT,
     OLD_LAYOUTS,
     Inconvertible,
     LogPieces,
@@ -34,6 +35,7 @@ from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.groups.runtime.machine.idempotency import KeyRecord
 from mosaik.groups.runtime.machine.session_table import SessionState
 from mosaik.groups.runtime.snapshots.contents import LAYOUT
+from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
@@ -45,10 +47,9 @@ from mosaik.storage.snapshots.format import Encoder, Header
 
 #: Commands by which a record is known to be that of `KeyValue`, whose signature depends on its limits.
 _LEASE_COMMANDS: Final = frozenset(("Grant", "Renew", "ForceRevoke"))
-_NEW_SNAPSHOT: Final = (
-    "Under 0.12.0, run `mosaik upgrade` and then `mosaik snapshot`, and back up again without "
-    "--history"
-)
+
+#: Returns the definition of the `Machine` with a signature, or raises `Inconvertible`.
+FindDefinition = Callable[[bytes], Definition]
 
 
 class LogConverter:
@@ -58,7 +59,7 @@ class LogConverter:
         replays_resealed: Whether the machine will apply entries that have new checksums.
     """
 
-    def __init__(self, old: OldLogHeader) -> None:
+    def __init__(self, old: OldLogHeader, find: FindDefinition) -> None:
         if not old.hard_state.log_format:
             raise Inconvertible(
                 "mosaik 0.9 wrote it. Upgrade the group through each release up to 0.12.0, and back up again"
@@ -66,12 +67,14 @@ class LogConverter:
         if old.record.is_of_machine and not old.record.contents:
             raise _older_machine()
         self._old = old
+        self._definition = find(old.record.signature) if old.record.contents else None
         self._snapshot = old.snapshot
         self._metadata, self._last = SnapshotMetadata(), LogId()
         if old.snapshot is not None:
-            self._metadata = replace(old.snapshot.metadata, machine=convert_record(old.record))
+            record = convert_record(old.record, self._definition)
+            self._metadata = replace(old.snapshot.metadata, machine=record)
             self._last = old.snapshot.last_included
-        self._rows = RowConverter(self._metadata.machine) if old.record.contents else None
+        self._rows = self._definition and RowConverter(self._metadata.machine, self._definition)
         self._has_resealed_start = False
         self.replays_resealed = False
 
@@ -87,7 +90,7 @@ class LogConverter:
         is_key_value = _LEASE_COMMANDS.issubset(dict(self._metadata.machine.schema))
         if is_key_value and self._has_resealed_start:
             raise Inconvertible(
-                f"its leases would get other ids, because no snapshot has them. {_NEW_SNAPSHOT}"
+                f"its leases would get other ids, because no snapshot has them. {NEW_SNAPSHOT}"
             )
 
     def header(self) -> LogHeader:
@@ -116,7 +119,7 @@ class LogConverter:
         yield encode(LAYOUT)
         # The sessions stay, because they decide which of the later entries are duplicates.
         while rows := decode(next(chunks, b""), type=list[Raw]):
-            yield encode([*map(_convert_session_row, rows)])
+            yield encode([*map(self._session_row, rows)])
         yield encode([])
         if (first := next(chunks, None)) is None:
             return
@@ -124,6 +127,11 @@ class LogConverter:
             raise _older_machine()
         yield first
         yield from chunks if self._rows is None else self._rows.snapshot(chunks)
+
+    def _session_row(self, row: Raw) -> object:
+        if not isinstance(state := decode(row, type=SessionState), KeyRecord):
+            return row
+        return replace(state, result=convert_result(state.result, self._definition))
 
     # -- entries ------------------------------------------------------------------------------------
 
@@ -156,18 +164,11 @@ class LogConverter:
         return with_effects(self._rows.effects(effects), rest)
 
 
-def _convert_session_row(row: Raw) -> object:
-    state = decode(row, type=SessionState) if b"mosaik." in bytes(row) else None
-    return (
-        replace(state, result=convert_result(state.result)) if isinstance(state, KeyRecord) else row
-    )
-
-
 def _older_machine() -> Inconvertible:
-    return Inconvertible(f"a release before 0.12 has recorded its Machine. {_NEW_SNAPSHOT}")
+    return Inconvertible(f"a release before 0.12 has recorded its Machine. {NEW_SNAPSHOT}")
 
 
 def _upgrade_after_snapshot(entry: Entry[Any]) -> Inconvertible:
     return Inconvertible(
-        f"no snapshot covers entry {entry.index}, which starts or upgrades its Machine. {_NEW_SNAPSHOT}"
+        f"no snapshot covers entry {entry.index}, which starts or upgrades its Machine. {NEW_SNAPSHOT}"
     )

@@ -6,7 +6,7 @@ The framing of backups, snapshots and entries is the same in both releases.
 from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -15,8 +15,12 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, SnapshotRef
-from mosaik.primitives.machine_record import MachineVersion, Schema
+from mosaik.primitives.machine_record import MachineVersion
+from mosaik.primitives.machine_record import Schema as SchemaText
 from mosaik.primitives.membership import Configuration, GroupSettings, KeyLimits, Member, Timeouts
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.history import History
+from mosaik.schema.model import Class, Schema
 from mosaik.storage.backup.format import (
     BackupHeader,
     BackupReader,
@@ -29,6 +33,12 @@ from mosaik.storage.snapshots.format import Decoder, Header
 
 #: The first chunk of a snapshot, without and with a purge.
 OLD_LAYOUTS: Final = (b"\x03", b"\x04")
+#: In the text that describes calls, it precedes the path of a retired argument or field.
+RETIRED_PREFIX: Final = "@retired:"
+NEW_SNAPSHOT: Final = (
+    "Under 0.12.0, run `mosaik upgrade` and then `mosaik snapshot`, and back up again without "
+    "--history"
+)
 _LEASE_UNIT: Final = 1_000_000
 
 #: The stored bytes of a log's snapshot, and then its entries in runs.
@@ -44,9 +54,9 @@ class OldRecord(msgspec.Struct, frozen=True, array_like=True):
 
     version: MachineVersion = 1
     signature: bytes = b""
-    schema: Schema = ()
-    defaults: Schema = ()
-    types: Schema = ()
+    schema: SchemaText = ()
+    defaults: SchemaText = ()
+    types: SchemaText = ()
 
     @property
     def contents(self) -> str:
@@ -57,6 +67,32 @@ class OldRecord(msgspec.Struct, frozen=True, array_like=True):
     def is_of_machine(self) -> bool:
         """True for the record of a `Machine`, of any release."""
         return bool(self.defaults) or any(key != "%protocol" for key, _ in self.types)
+
+
+class OldContents(NamedTuple):
+    """`OldRecord.contents`. The ``history`` lacks the ``deleted_arguments``, which were text.
+
+    Attributes:
+        call_enums: The enums that only calls and results have, by tag.
+    """
+
+    state: Schema
+    call_enums: dict[str, Class]
+    defaults: EncodedDefaults
+    history: History
+    deleted_arguments: dict[str, str]
+    revision: int
+
+
+def read_contents(record: OldRecord) -> OldContents:
+    """Return what the record of a `Machine` says besides its calls."""
+    document = msgspec.json.decode(record.contents)
+    if (state := document.get("schema")) is None:
+        raise Inconvertible(f"the upgrade of its Machine is unfinished. {NEW_SNAPSHOT}")
+    history = document.get("history", {})
+    call_enums, deleted = state.pop("call_enums", {}), history.pop("deleted_arguments", {})
+    parts = state, call_enums, document.get("defaults", {}), history, deleted
+    return msgspec.convert((*parts, document.get("revision", 0)), OldContents)
 
 
 class _Settings(msgspec.Struct, frozen=True, array_like=True):

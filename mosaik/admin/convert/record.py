@@ -1,50 +1,51 @@
 """Convert the record of a machine's version and schema."""
 
-from collections.abc import Mapping
-from typing import Final
-
-import msgspec
 from msgspec.structs import replace
 
-from mosaik.admin.convert.old_formats import OldRecord
+from mosaik.admin.convert.deleted import read_deleted
+from mosaik.admin.convert.description import describe_unchanged
+from mosaik.admin.convert.old_formats import Inconvertible, OldRecord, read_contents
 from mosaik.admin.convert.tags import with_new_tags
 from mosaik.admin.convert.times import Times
 from mosaik.groups.bonds.versions import SUPPORTED
-from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.recorded import read_record, with_contents
-from mosaik.schema.wire import Retirement
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.primitives.machine_record import MAX_RECORD_BYTES, MachineRecord, has_room
+from mosaik.schema.calls.tree import Tree
+from mosaik.schema.contents import Recorded
+from mosaik.schema.recorded import with_contents
+from mosaik.schema.wire import Deleted
 
-#: In the text of mosaik 0.12, starts the path of the item that holds the `Retirement` of a part.
-RETIRED_PREFIX: Final = "@retired:"
 
-
-def convert_record(old: OldRecord) -> MachineRecord:
-    """Convert the record of a plain `StateMachine`, or the one that mosaik 0.12 wrote for a `Machine`."""
+def convert_record(old: OldRecord, definition: Definition | None = None) -> MachineRecord:
+    """Convert the record of a plain `StateMachine`, or else that of the `Machine` with this definition."""
     protocol = SUPPORTED.highest  # Every member of the new cluster runs this release.
-    record = MachineRecord(old.version, old.signature, old.schema, protocol, old.contents.encode())
-    if not record.is_of_machine:
-        return record
-    times, contents = Times(recorded_calls(record)), read_record(record)
+    if definition is None:
+        return MachineRecord(old.version, old.signature, old.schema, protocol)
+    contents = with_new_tags(read_contents(old))
+    schema = describe_unchanged(definition, old.version, dict(old.schema), contents)
+    deleted = read_deleted(contents.deleted_arguments)
+    times = Times(Tree(schema, deleted))
     arguments = {
         path: times.in_default(path, it) for path, it in contents.defaults.arguments.items()
     }
-    deleted = _convert_retirements(contents.history.deleted_arguments, times)
-    contents = replace(
-        contents,
-        defaults=replace(contents.defaults, arguments=arguments),
-        history=replace(contents.history, deleted_arguments=deleted),
-    )
-    schema = tuple(_convert_retirements(dict(record.schema), times).items())
-    return with_contents(replace(record, schema=schema), with_new_tags(contents))
+    deleted = {
+        path: {key: _with_new_default(it, f"{path}.{key}", times) for key, it in parts.items()}
+        for path, parts in deleted.items()
+    }
+    defaults = replace(contents.defaults, arguments=arguments)
+    history = replace(contents.history, deleted_arguments=deleted)
+    record = MachineRecord(old.version, old.signature, protocol=protocol)
+    record = with_contents(record, Recorded(schema, defaults, history, contents.revision))
+    if not has_room(record):
+        raise Inconvertible(
+            f"the description of {definition.name} exceeds {MAX_RECORD_BYTES >> 10} KiB. Under 0.12.0, "
+            "remove the commands and queries that are no longer needed, or move some to another machine"
+        )
+    return record
 
 
-def _convert_retirements(schema: Mapping[str, str], times: Times) -> dict[str, str]:
-    """Convert the defaults that the marks of retired arguments hold."""
-    converted = dict(schema)
-    for key, text in schema.items():
-        if key.startswith(RETIRED_PREFIX):
-            mark = msgspec.json.decode(text, type=Retirement)
-            default = times.in_default(key.removeprefix(RETIRED_PREFIX), mark.default)
-            converted[key] = str(replace(mark, default=default))
-    return converted
+def _with_new_default(deleted: Deleted, path: str, times: Times) -> Deleted:
+    mark = deleted.slot.retired
+    assert mark is not None
+    mark = replace(mark, default=times.in_default(path, mark.default))
+    return replace(deleted, slot=replace(deleted.slot, retired=mark))

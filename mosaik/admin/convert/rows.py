@@ -8,6 +8,9 @@ That makes a timer smaller, and the head ``@timer_bytes`` has the size of all ti
 remembers how much each timer has lost for as long as it is set, and corrects that head wherever it is
 written. The limit for all timers bounds this memory. In a snapshot, the head moves behind the timers. So do
 the timers' failures, of which those without a timer are dropped.
+
+The events of mosaik 0.12 name no classes, so they cannot be converted. No watch of a new cluster reaches them
+anyway. A snapshot keeps only their revision, and effects only their keys.
 """
 
 from collections.abc import Iterator
@@ -21,6 +24,8 @@ from mosaik.admin.convert.old_formats import Inconvertible
 from mosaik.admin.convert.tags import convert_result, require_tagged
 from mosaik.admin.convert.times import Times
 from mosaik.machines.machine.cells import HEADERS
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.machine.declarations.schedule import MAX_TIMER_COMMAND, TIMERS
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.machine.rows.store import DEFINE, DELETE, PUT
@@ -28,6 +33,7 @@ from mosaik.machines.machine.sweeps.store import SWEEPS, Sweep
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.recorded import read_record
+from mosaik.state_machine.protocol.events import EventHistory
 
 _TIMER_BYTES: Final = "@timer_bytes"
 _FAILURES: Final = "@timer_failures"
@@ -38,7 +44,6 @@ _TASK_CALLS: Final = ("@task_calls", "@task_commands")
 _CONVERTED: Final = (TIMERS, SWEEPS, HEADERS, *_TASK_CALLS)
 #: The status of a command that failed and left its idempotency key unused, as every failure does now.
 _FAILED_KEY_UNUSED: Final = 4
-_EVENTS: Final = b"\0events"
 _END_OF_ROWS: Final = encode(None)
 
 
@@ -69,7 +74,8 @@ _decode_columns: Final = msgspec.msgpack.Decoder(tuple[list[Raw], list[Raw], lis
 class RowConverter:
     """The conversion of one log's rows under one record. Pass the snapshot, and then all effects in order."""
 
-    def __init__(self, record: MachineRecord) -> None:
+    def __init__(self, record: MachineRecord, definition: Definition | None = None) -> None:
+        self._definition = definition
         self._times = Times(recorded_calls(record))
         self._contents = read_record(record)
         #: The bytes that each timer has lost, by its place, and their sum.
@@ -83,13 +89,13 @@ class RowConverter:
         failures: dict[bytes, tuple[Raw, Raw]] = {}
         failed: list[bytes] = []
         has_task_format = False
+        chunks = restore_events(events := EventHistory(), chunks)
+        events.clear(events.revision)
+        yield from snapshot_events(events)
         # The heads are sorted by name, so the failures precede the timers, and the format the tasks.
         for chunk in chunks:
             if chunk == _END_OF_ROWS:
                 break
-            if chunk.startswith(_EVENTS):
-                yield chunk
-                continue
             head = decode(chunk, type=_Head)
             columns = _columns_of(head, chunks)
             if head.name == _TIMER_BYTES:
@@ -132,9 +138,10 @@ class RowConverter:
         status = CommandStatus.FAILED if is_unused else CommandStatus(old.status)
         result = old.result
         if isinstance(result, bytes) and status is not CommandStatus.TOO_NEW:
-            result = convert_result(result)
+            result = convert_result(result, self._definition)
         changes = [change for each in old.changes if (change := self._change(each)) is not None]
-        return encode_effects(CommandEffects(status, result, changes, old.events))
+        events = [(key, encode(None)) for key, _ in old.events]
+        return encode_effects(CommandEffects(status, result, changes, events))
 
     def _change(self, change: Raw) -> object:
         """Return a converted change, or None if it is dropped."""

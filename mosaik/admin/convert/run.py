@@ -1,6 +1,6 @@
 """Read old backups, and write the converted one."""
 
-from collections.abc import AsyncGenerator, Generator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mosaik.admin.convert.choice import LogCopy, choose_copy
-from mosaik.admin.convert.log import LogConverter
+from mosaik.admin.convert.log import FindDefinition, LogConverter
 from mosaik.admin.convert.old_formats import (
     Inconvertible,
     LogPieces,
@@ -23,6 +23,8 @@ from mosaik.admin.restore import warn_if_unencrypted
 from mosaik.admin.snapshots import run_blocking
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageMismatch
+from mosaik.machines import Machine
+from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
@@ -49,16 +51,37 @@ class Conversion(NamedTuple):
     left_out: list[bytes]
 
 
+class _Definitions:
+    """The definitions of the application's machines. A group of another kind needs no import of those."""
+
+    def __init__(self, machines: Iterable[object]) -> None:
+        self._waiting = (each for each in machines if isinstance(each, Machine))
+        self._known: dict[bytes, Definition] = {}
+
+    def find(self, signature: bytes) -> Definition:
+        while signature not in self._known:
+            if (machine := next(self._waiting, None)) is None:
+                raise Inconvertible(
+                    "its Machine is needed for the new description, and none that was given has its "
+                    "name and settings. Pass the member's --config, or --machine MODULE:CLASS"
+                )
+            self._known.setdefault(bytes(machine.signature()), machine._mosaik_runner.definition)  # pyright: ignore[reportPrivateUsage]
+        return self._known[signature]
+
+
 def convert_backups(
     paths: Sequence[Path],
     target: str | Path,
     prefixes: Sequence[str] = (),
     progress: ProgressTracker = no_progress,
+    machines: Iterable[object] = (),
 ) -> Conversion:
     """Write one backup with the newest log of each group in some backups of mosaik 0.12.0. Blocks.
 
     ``target`` is a new file, or a directory in which to create one. It is encrypted if a key is in use.
     ``prefixes`` select groups by their hex ids. By default, those are all that have been bootstrapped.
+    ``machines`` must include the unchanged `Machine` of each group that has one. It is read only as far as
+    needed.
 
     Raises:
         ConfigError: The backups may lack acknowledged commands of a group.
@@ -73,17 +96,18 @@ def convert_backups(
     chosen = {group: choose_copy(copies[group]) for group in groups or copies}
     if not chosen:
         raise ConfigError("these backups hold no bootstrapped group; back up the other members")
+    find = _Definitions(machines).find
     total = sum(each.header.count for each in chosen.values())
     logs: dict[bytes, ConvertedLog] = {}
     with progress("converting", total) as advance:
         for source, pieces in _read_chosen(chosen, advance):
             group = source.header.identity.group
             key_floor = max(each.header.key_floor for each in copies[group])
-            logs[group] = _measure(source, pieces, key_floor)
+            logs[group] = _measure(source, pieces, key_floor, find)
     # A restore keeps its node from starting the known groups empty.
     header = BackupHeader.now(first.url, first.peer, hot=False, groups=known)
     with progress("writing", total) as advance:
-        frames = encrypt_backup(keys_in_use().keys, _frames(header, logs, advance))
+        frames = encrypt_backup(keys_in_use().keys, _frames(header, logs, advance, find))
         size = run_blocking(lambda: write_backup(path, frames))
     return Conversion(path, size, [*logs.values()], sorted(known - logs.keys()))
 
@@ -138,10 +162,12 @@ def _read_chosen(
                 yield copy, _counted(pieces, advance)
 
 
-def _measure(source: LogCopy, pieces: LogPieces, key_floor: int) -> ConvertedLog:
+def _measure(
+    source: LogCopy, pieces: LogPieces, key_floor: int, find: FindDefinition
+) -> ConvertedLog:
     """Convert a log, and keep only its header."""
     with _refusing(source):
-        converter = LogConverter(source.header)
+        converter = LogConverter(source.header, find)
         for _ in converter.convert(pieces):
             pass
     header = replace(converter.header(), key_floor=key_floor)
@@ -149,12 +175,15 @@ def _measure(source: LogCopy, pieces: LogPieces, key_floor: int) -> ConvertedLog
 
 
 async def _frames(
-    header: BackupHeader, logs: Mapping[bytes, ConvertedLog], advance: ProgressCallback
+    header: BackupHeader,
+    logs: Mapping[bytes, ConvertedLog],
+    advance: ProgressCallback,
+    find: FindDefinition,
 ) -> AsyncGenerator[bytes, None]:
     encoder = BackupEncoder()
     yield encoder.start(header)
     for source, pieces in _read_chosen({key: it.source for key, it in logs.items()}, advance):
-        converted = LogConverter(source.header).convert(pieces)
+        converted = LogConverter(source.header, find).convert(pieces)
         for frame in encoder.frames(logs[source.header.identity.group].header, converted):
             yield frame
     yield encoder.finish()

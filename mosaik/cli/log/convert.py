@@ -1,15 +1,25 @@
 """``mosaik log convert``: turn backups of mosaik 0.12.0 into one that this release restores."""
 
+import sys
 from collections.abc import Iterator
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Final
 
 import click
 
 from mosaik.admin.convert.run import Conversion, ConvertedLog, convert_backups
-from mosaik.cli.options import encryption_option, group_id_of, json_option, offline_config_option
+from mosaik.cli.local_classes import search_working_directory
+from mosaik.cli.options import (
+    encryption_option,
+    group_id_of,
+    json_option,
+    offline_config,
+    offline_config_option,
+)
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.encoding.digest import short
+from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.backup.point import format_time
 
 _NOT_CARRIED_OVER: Final = {
@@ -38,21 +48,48 @@ _NOT_CARRIED_OVER: Final = {
     multiple=True,
     help="Convert only this group; repeatable.",
 )
+@click.option(
+    "--machine",
+    "machines",
+    metavar="MODULE:CLASS",
+    multiple=True,
+    help="The unchanged Machine of a group, or its factory; repeatable.  [default: those of the "
+    "configuration]",
+)
 @offline_config_option
 @encryption_option
 @json_option
-def convert(files: tuple[Path, ...], output: str, groups: tuple[str, ...], as_json: bool) -> None:
+def convert(
+    files: tuple[Path, ...],
+    output: str,
+    groups: tuple[str, ...],
+    machines: tuple[str, ...],
+    as_json: bool,
+) -> None:
     """Convert backups of mosaik 0.12.0 to one that this release restores.
 
     Name the backups of a majority of each group's voters, made after all members had stopped. For a group in
     memory, name the backup of one running member. The command takes the newest log of each group, and refuses
-    whatever it cannot convert exactly. The old backups stay as they are.
+    whatever it cannot convert exactly. The old backups stay as they are. A `Machine` must be the code that
+    ran last, with its classes listed in `events=` and `rejections=`.
 
     Restore the result on one node with `mosaik log restore --new-cluster`. "Upgrade from 0.12" in the
     documentation has all steps.
     """
-    result = convert_backups(files, output, [*map(group_id_of, groups)], progress_bar)
+    result = convert_backups(
+        files, output, [*map(group_id_of, groups)], progress_bar, _load(machines)
+    )
     print_result(_as_json(result), _lines(result), as_json=as_json)
+
+
+def _load(names: tuple[str, ...]) -> Iterator[object]:
+    config = offline_config()
+    configured = (config.for_group(each).group.machine for each in config.group_names)
+    search_working_directory()
+    for name in names or filter(None, configured):
+        with redirect_stdout(sys.stderr):  # What the module prints must not end up in the JSON.
+            machine = create_machine(name)
+        yield machine
 
 
 def _snapshot_index(log: ConvertedLog) -> int | None:

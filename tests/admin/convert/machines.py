@@ -1,11 +1,13 @@
 """The application whose data was recorded. It runs on both releases, and must stay as it is."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
-from typing import Annotated, Any, Final
+from enum import Enum, auto
+from typing import Annotated, Any, Final, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
+from pydantic import BaseModel, PositiveInt
 
 import mosaik.machines
 from mosaik import (
@@ -46,6 +48,11 @@ TIMES: Final = {
 LOOKALIKE: Final = "2026-03-01T00:30:00.000000000955700{}+01:00".format(
     "".join(f"{byte:03}" for byte in b"0 3600000000 Europe/Berlin")
 )
+
+
+def listing(**classes: list[Any]) -> dict[str, Any]:
+    """Return the class keywords that an application adds for this release."""
+    return {} if mosaik.__version__ == "0.12.0" else classes
 
 
 def key_of(group: str) -> GroupKey:
@@ -212,7 +219,7 @@ class Taken(Rejected):
     by: Item | key_value.Item
 
 
-class _Diary(Machine, name="diary"):
+class _Diary(Machine, name="diary", **listing(rejections=[Taken])):
     notes: list[str] = []
     events: list[Event | mosaik.machines.Event[str]] = []
 
@@ -274,6 +281,102 @@ class Diary(_Diary, name="diary"):
         added: frozenset[datetime] = TWO_TIMES,
     ) -> None:
         self.notes += sorted(map(repr, added))
+
+
+class Kind(Enum):
+    SOLD = auto()
+    GIFT = auto()
+
+
+@dataclass
+class Sold:
+    sku: str
+    kind: Kind
+
+
+class SoldOut(Rejected):
+    """Only `sku` is assigned."""
+
+    sku: str
+    until: date | None = None
+
+
+@dataclass(frozen=True)
+class Shelf:
+    """A key that one field does not affect."""
+
+    number: int
+    label: str = field(default="", compare=False)
+
+
+class Wrap(BaseModel):
+    paper: Kind = Kind.GIFT
+    ribbons: list[tuple[str, int]] = []
+
+
+class Size(NamedTuple):
+    width: int
+    height: int
+
+
+@dataclass
+class Line:
+    sku: str
+    wrap: Wrap | Size | None = None
+
+
+@dataclass
+class RetiringLine:
+    __tag__ = "Line"
+    sku: str
+    wrap: Annotated[Wrap | Size | None, Retired()] = None
+
+
+@dataclass
+class Position:
+    """The calls have had this class without a tag, and with one more field."""
+
+    __tag__ = "Line"
+    sku: str
+
+
+class _Kiosk(Machine, name="kiosk", **listing(events=[Sold], rejections=[SoldOut])):
+    shelves: dict[Shelf, int] = {}
+
+    def _sell(self, sku: str, count: int) -> Sold:
+        if sku == "sold out":
+            rejection = SoldOut("none left")
+            rejection.sku = sku
+            raise rejection
+        self.shelves[Shelf(1, sku)] = self.shelves.get(Shelf(1), 0) + count
+        self.emit("sold", sold := Sold(sku, Kind.SOLD))
+        return sold
+
+    @query
+    def total(self) -> int:
+        return self.shelves[Shelf(1)]
+
+
+class FirstKiosk(_Kiosk, name="kiosk"):
+    @command
+    def sell(self, line: Line, count: PositiveInt, after: float = 0) -> Sold:
+        if after:
+            self.schedule(FirstKiosk.sell(line, 100), after=after, key="sale")
+        return self._sell(line.sku, count)
+
+
+class SecondKiosk(_Kiosk, name="kiosk"):
+    @command
+    def sell(self, line: RetiringLine, count: PositiveInt, after: float = 0) -> Sold:
+        return self._sell(line.sku, count)
+
+
+class Kiosk(_Kiosk, name="kiosk"):
+    """Its description has all that the record of 0.12.0 lacks, and its history a deleted field."""
+
+    @command
+    def sell(self, line: Position, count: PositiveInt, after: float = 0) -> Sold:
+        return self._sell(line.sku, count)
 
 
 class Booking(msgspec.Struct, frozen=True):

@@ -26,10 +26,16 @@ from tests.admin.convert.machines import (
     Booking,
     Diary,
     FirstDiary,
+    FirstKiosk,
+    Kiosk,
     Ledger,
+    Line,
+    Position,
     SecondDiary,
+    SecondKiosk,
     SecondLedger,
     Shop,
+    SoldOut,
     Taken,
     key_of,
 )
@@ -215,6 +221,23 @@ async def diary() -> None:
     await back_up("other-cluster")
 
 
+async def kiosk() -> None:
+    """A `Machine` with events and a rejection, whose calls have renamed a class and deleted its field."""
+    async with alone("kiosk", FirstKiosk()) as group:
+        await group.execute(FirstKiosk.sell(Line("tea"), 1, DELAY), idempotency_key="early")
+        with suppress(SoldOut):
+            await group.execute(FirstKiosk.sell(Line("sold out"), 1), idempotency_key="early out")
+    for machine in SecondKiosk(), Kiosk():
+        async with alone("kiosk", machine) as group:
+            await group.upgrade()
+    async with alone("kiosk", Kiosk()) as group:
+        await group.snapshot()
+        await group.execute(Kiosk.sell(Position("tea"), 10), idempotency_key="late")
+        with suppress(SoldOut):
+            await group.execute(Kiosk.sell(Position("sold out"), 1), idempotency_key="late out")
+    await back_up("kiosk")
+
+
 async def ledger() -> None:
     """A plain `StateMachine` without snapshots, on a store of the application's."""
     store = "python://?class=journal:Journal"
@@ -282,7 +305,7 @@ async def older_release() -> None:
 async def main() -> None:
     assert mosaik.__version__ == "0.12.0"
     OUT.mkdir()
-    for scene in diary, ledger, purged, in_memory, collections, older_release:
+    for scene in diary, kiosk, ledger, purged, in_memory, collections, older_release:
         await scene()
     known = await three_members()
     (OUT / "acknowledged.json").write_text(json.dumps({**known, "ended": time.time()}))

@@ -1,7 +1,7 @@
 """Convert and restore the recorded backups, and run the result at the time of the recording."""
 
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -14,7 +14,7 @@ from mosaik.admin.convert.run import Conversion, convert_backups
 from mosaik.cli import main
 from mosaik.machines import StateMachine
 from mosaik.primitives.encryption import using_keys
-from tests.admin.convert.machines import ALONE, DELAY, NETWORK, key_of
+from tests.admin.convert.machines import ALONE, DELAY, NETWORK, Diary, Kiosk, Shop, key_of
 
 OUTPUT: Final = Path("new.backup")
 WITH_KEY: Final = "--encryption-key-file encryption.key"
@@ -41,16 +41,18 @@ def encryption_key() -> EncryptionKey:
     return EncryptionKey.from_file("encryption.key")
 
 
-def convert(*names: str) -> Conversion:
+def convert(*names: str, machines: Iterable[object] = ()) -> Conversion:
+    paths = [Path(f"{name}.backup") for name in names]
     with using_keys((encryption_key(),)):
-        return convert_backups([Path(f"{name}.backup") for name in names], OUTPUT)
+        return convert_backups(paths, OUTPUT, machines=machines or (Shop(), Diary(), Kiosk()))
 
 
-def convert_and_restore(*names: str) -> None:
-    convert(*names)
+def convert_and_restore(*names: str) -> Conversion:
+    conversion = convert(*names)
     restore = f"log restore {OUTPUT} sqlite --data-dir first --new-cluster --all-groups --yes"
     if main(f"{restore} {WITH_KEY}".split()):
         pytest.fail("the restore has failed")  # An AssertionError would look like a caught bug.
+    return conversion
 
 
 @asynccontextmanager

@@ -5,13 +5,14 @@ import tracemalloc
 from collections.abc import Callable, Iterator
 from itertools import dropwhile, islice
 from pathlib import Path
-from typing import Any
+from typing import Any, Never
 
 import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from mosaik.admin.convert import choice, rows, run, times
+import mosaik
+from mosaik.admin.convert import choice, old_formats, rows, run, times
 from mosaik.admin.convert.choice import LogCopy
 from mosaik.admin.convert.log import LogConverter
 from mosaik.admin.convert.old_formats import Inconvertible, LogPieces, OldBackup
@@ -31,12 +32,23 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import split_effects
+from mosaik.schema.calls.tree import Tree
 from mosaik.schema.contents import Recorded
-from mosaik.schema.model import Class, ClassKind, Schema
+from mosaik.schema.model import Call, Class, ClassKind, Schema
+from mosaik.schema.wire import ShortSlot, Slot
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.values.classes import Header
 from mosaik.storage.backup.format import check_backup, is_encrypted, read_runs, read_snapshot_chunks
-from tests.admin.convert.machines import LOOKALIKE
+from tests.admin.convert.machines import (
+    LOOKALIKE,
+    FirstKiosk,
+    Kiosk,
+    Position,
+    SecondDiary,
+    SecondKiosk,
+    Shop,
+    Sold,
+)
 from tests.admin.convert.support import OUTPUT, WITH_KEY, convert, encryption_key
 from tests.planting import edits, returns
 
@@ -44,7 +56,12 @@ Output = pytest.CaptureFixture[str]
 
 
 def command(arguments: str) -> int:
-    return main(f"log convert --output {OUTPUT} {arguments}".split())
+    machines = (f"--machine={Shop.__module__}:{name}" for name in ("Shop", "Diary"))
+    return main([*f"log convert --output {OUTPUT} {arguments}".split(), *machines])
+
+
+def no_machine(signature: bytes) -> Never:
+    raise AssertionError("a plain StateMachine needs no definition")
 
 
 def test_output_is_encrypted_and_has_the_newest_log_of_each_group(capsys: Output) -> None:
@@ -84,10 +101,11 @@ def test_groups_that_are_left_out_are_reported_by_the_restore_too(capsys: Output
         ("diary.backup other-cluster.backup", "backups of 2 clusters"),
         ("no-snapshot.backup", "no snapshot covers entry"),
         ("history.backup", "without --history"),
-        ("upgraded-after-snapshot.backup", "no snapshot covers entry"),
+        ("upgraded-after-snapshot.backup", "no snapshot covers its last upgrade"),
         ("release-0.11.backup", "a release before 0.12"),
         ("leases-without-snapshot.backup", "its leases would get other ids"),
         ("ledger.backup no-snapshot.backup", "no snapshot covers entry"),
+        ("kiosk.backup", "none that was given has its name and settings"),
         ("acknowledged.json", "is not a backup"),
     ],
 )
@@ -98,6 +116,51 @@ def test_refusal_gives_its_reason_and_writes_nothing(
     assert command(arguments) == 1
     assert error in " ".join(capsys.readouterr().err.split())
     assert sorted(Path().iterdir()) == before
+
+
+def test_machine_is_taken_from_the_configuration() -> None:
+    Path("mosaik.toml").write_text(f'[group]\nmachine = "{Kiosk.__module__}:Kiosk"\n')
+    assert main(f"log convert kiosk.backup --output {OUTPUT}".split()) == 0
+
+
+class WithAttribute(Kiosk):
+    added: int = 0
+
+
+class WithCommand(Kiosk):
+    @mosaik.command
+    def added(self) -> None: ...
+
+
+class WithOtherArgument(Kiosk):
+    @mosaik.command
+    def sell(self, line: Position, count: str, after: float = 0) -> Sold:  # type: ignore[override]  # pyright: ignore[reportIncompatibleVariableOverride]
+        raise NotImplementedError
+
+
+class WithVersion(Kiosk, version=2):
+    def migrate(self, version: int) -> None: ...
+
+
+@pytest.mark.parametrize(
+    "machine", [FirstKiosk, SecondKiosk, WithAttribute, WithCommand, WithOtherArgument, WithVersion]
+)
+def test_other_code_than_was_recorded_is_refused(machine: Callable[[], object]) -> None:
+    with pytest.raises(StorageMismatch, match="is not the code that the group has recorded"):
+        convert("kiosk", machines=[machine()])
+
+
+def test_upgrade_after_the_snapshot_is_refused_with_the_earlier_code_too() -> None:
+    with pytest.raises(StorageMismatch, match="no snapshot covers entry"):
+        convert("upgraded-after-snapshot", machines=[SecondDiary()])
+
+
+def test_renumbered_enum_of_a_result_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    edits(
+        old_formats.read_contents, "record.contents", """record.contents.replace('"1"', '"3"')"""
+    ).plant(monkeypatch)
+    with pytest.raises(StorageMismatch, match="the members of Kind differ"):
+        convert("kiosk")
 
 
 def test_truncated_backup_is_refused(capsys: Output) -> None:
@@ -165,7 +228,7 @@ def test_log_time_in_the_future_outdates_no_backup() -> None:
 
 def test_log_of_the_oldest_format_is_refused() -> None:
     with pytest.raises(Inconvertible, match=r"mosaik 0\.9"):
-        LogConverter(with_hard_state(two_copies()[0], log_format=0).header)
+        LogConverter(with_hard_state(two_copies()[0], log_format=0).header, no_machine)
 
 
 def test_retired_keys_of_any_member_stay_retired(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,9 +252,13 @@ def test_oversized_timer_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         convert("diary")
 
 
+def times_of(**arguments: ShortSlot) -> times.Times:
+    return times.Times(Tree(Schema(calls={"note": Call(wire=arguments)})))
+
+
 @pytest.mark.parametrize("name", ["note", "unrecorded"])
 def test_possible_time_without_a_recorded_type_is_refused(name: str) -> None:
-    converter = times.Times({"note": "record with @='note'", "note.text": "str"})
+    converter = times_of(text="str")
     described = encode({"@": "note", "text": LOOKALIKE})
     assert converter.in_call(described) == described
     with pytest.raises(Inconvertible, match="has not recorded that type"):
@@ -199,8 +266,7 @@ def test_possible_time_without_a_recorded_type_is_refused(name: str) -> None:
 
 
 def test_time_in_a_typed_container_beside_any_is_converted() -> None:
-    schema = {"note": "record with @='note'", "note.at": "any | array", "note.at[item]": "datetime"}
-    converter = times.Times(schema)
+    converter = times_of(at=Slot(("any", "array"), items={"item": "datetime"}))
     new = encode({"@": "note", "at": ["2026-03-01T00:30:00+01:00[Europe/Berlin]"]})
     assert converter.in_call(encode({"@": "note", "at": [LOOKALIKE]})) == new
     untyped = encode({"@": "note", "at": {"key": LOOKALIKE}})
@@ -295,7 +361,7 @@ def test_memory_does_not_grow_with_the_log() -> None:
 
     tracemalloc.start()
     try:
-        assert sum(1 for _ in LogConverter(header).convert(longer())) > 250
+        assert sum(1 for _ in LogConverter(header, no_machine).convert(longer())) > 250
         assert tracemalloc.get_traced_memory()[1] < 3_000_000
     finally:
         tracemalloc.stop()

@@ -2,8 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from datetime import UTC
-from typing import Final
+from datetime import UTC, datetime
+from typing import Any, Final
 
 import pytest
 
@@ -11,11 +11,24 @@ import mosaik.machines
 from mosaik import Client, Network
 from mosaik.admin.convert import choice, log, old_formats, record, tags, times
 from mosaik.collections import Cell, Dict, OpenOptions, PriorityQueue, Set, Vec
-from mosaik.errors import CommandFailed, GroupTerminated, MosaikError, ResultUnavailable
+from mosaik.coordination import watch
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.wire_type import extended
+from mosaik.errors import (
+    CommandFailed,
+    Compacted,
+    GroupTerminated,
+    IdempotencyConflict,
+    MosaikError,
+    Rejected,
+    ResultUnavailable,
+)
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
+from mosaik.schema.recorded import read_record
 from tests.admin.convert.machines import (
     ALONE,
+    DELAY,
     ITEM,
     LOOKALIKE,
     NETWORK,
@@ -25,9 +38,14 @@ from tests.admin.convert.machines import (
     Booking,
     Diary,
     Event,
+    Kind,
+    Kiosk,
+    Position,
     Receipt,
     SecondLedger,
     Shop,
+    Sold,
+    SoldOut,
     Taken,
     expected_notes,
     key_of,
@@ -131,8 +149,20 @@ async def test_empty_member_fetches_the_converted_state() -> None:
             assert await second.timers.list() == await first.timers.list()
 
 
+def encoded_default(of: Any, value: object) -> bytes:
+    return Codec[Any](extended(of)).encode_canonical(value, keep_zones=True)
+
+
 async def check_diary() -> None:
-    convert_and_restore("diary")
+    snapshot = convert_and_restore("diary").logs[0].header.snapshot
+    assert snapshot is not None
+    recorded = read_record(snapshot.metadata.machine)
+    deleted = recorded.history.deleted_arguments["note"]["deleted"].slot.retired
+    assert deleted is not None
+    assert deleted.default == encoded_default(datetime, NIGHT)
+    assert recorded.defaults.arguments["note.added"] == encoded_default(
+        frozenset[datetime], TWO_TIMES
+    )
     async with restored_node() as network:
         diary = await join(network, "diary", Diary())
         for key in "early", "late":
@@ -146,6 +176,34 @@ async def check_diary() -> None:
 
 async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_meaning() -> None:
     await check_diary()
+
+
+async def check_kiosk() -> None:
+    convert_and_restore("kiosk")
+    async with restored_node() as network:
+        kiosk = await join(network, "kiosk", Kiosk())
+        tea, sold = Position("tea"), Sold("tea", Kind.SOLD)
+        for key, call in ("early", Kiosk.sell(tea, 1, DELAY)), ("late", Kiosk.sell(tea, 10)):
+            assert (await kiosk.execute(call, idempotency_key=key)).result == sold
+            with pytest.raises(Rejected) as raised:
+                await kiosk.execute(
+                    Kiosk.sell(Position("sold out"), 1), idempotency_key=f"{key} out"
+                )
+            assert isinstance(raised.value, SoldOut)
+            assert (raised.value.sku, raised.value.until) == ("sold out", None)
+        while await kiosk.timers.list():
+            await asyncio.sleep(0.1)
+        assert await kiosk.query(Kiosk.total()) == 111
+        with pytest.raises(Compacted):
+            await anext(watch(kiosk, since=1))
+        next_event = asyncio.ensure_future(anext(watch(kiosk, type=Sold)))
+        await asyncio.sleep(1)
+        await kiosk.execute(Kiosk.sell(tea, 1))
+        assert (await next_event).value == sold
+
+
+async def test_results_rejections_and_a_deleted_field_keep_their_meaning() -> None:
+    await check_kiosk()
 
 
 async def test_plain_machine_without_snapshots_replays_the_same_commands() -> None:
@@ -227,9 +285,22 @@ BUGS: Final[list[tuple[Bug, Callable[[], Awaitable[None]]]]] = [
     (
         bug(
             "leaves a retired default",
-            edits(record._convert_retirements, "=default)", "=mark.default)"),
+            replaces(record._with_new_default, lambda deleted, path, times: deleted),
         ),
         check_diary,
+    ),
+    (
+        bug(
+            "forgets deleted fields",
+            edits(record.convert_record, "contents.deleted_arguments", "{}"),
+        ),
+        check_kiosk,
+    ),
+    (
+        bug(
+            "names no fields of a rejection", replaces(tags._fields_of, lambda old, definition: [])
+        ),
+        check_kiosk,
     ),
     (
         bug("leaves a default unsorted", edits(times._in_part, "items.sort()", "pass")),
@@ -255,5 +326,5 @@ async def test_planted_bug_loses_something(
     planted: Bug, check: Callable[[], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     planted.plant(monkeypatch)
-    with pytest.raises((AssertionError, GroupTerminated, ResultUnavailable)):
+    with pytest.raises((AssertionError, GroupTerminated, IdempotencyConflict, ResultUnavailable)):
         await check()
