@@ -71,7 +71,7 @@ class Election:
         leader, cluster = state.holder, cluster_of(self._target).value
         yield leader
         while True:
-            events = Watch(
+            events = Watch[bytes | None](
                 self._target,
                 lock_prefix(self.name),
                 exact=False,

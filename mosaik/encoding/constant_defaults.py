@@ -153,7 +153,7 @@ def _only_assigns(cls: Any) -> bool:
         return not (cls.__pydantic_custom_init__ or has_validators)
     if hasattr(cls, "__pydantic_validator__"):
         return False
-    if issubclass(cls, tuple):
+    if tuple in cls.__mro__:
         return "_fields" in vars(cls)
     code = getattr(cls.__init__, "__code__", None)
     return (

@@ -298,7 +298,9 @@ def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
     if converter is None and not is_factory:
         return RecordField(attribute.name, annotation, default)
     factory = default.factory if is_factory else CopiedDefault(copy.deepcopy, default)
-    if hasattr(converter, "takes_field"):  # an `attrs.Converter`, not a function
+    if converter is not None and hasattr(
+        converter, "takes_field"
+    ):  # an `attrs.Converter`, not a function
         given = [attribute] if converter.takes_field else []
         factory = partial(_converted, converter.converter, factory, *given)
     elif converter is not None:

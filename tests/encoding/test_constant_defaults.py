@@ -1,5 +1,9 @@
 """Which defaults may stand for the values that lack their field."""
 
+# A class is built at run time, as if its module had been edited.
+# mypy: disable-error-code="valid-type"
+# pyright: basic, reportInvalidTypeForm=false
+
 import collections
 import itertools
 import os

@@ -1,6 +1,7 @@
 """What groups, clients and watches need from `mosaik.machines.machine.returned`."""
 
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any, Protocol
 
 from mosaik.state_machine.values.result_codec import ResultCodec
@@ -9,12 +10,12 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 class ReturnedReader(Protocol):
     """Reads the results and events of a `Machine` while one record is in force."""
 
-    @property
+    @cached_property
     def codec(self) -> ResultCodec:
         """Decodes any result, and encodes those of queries."""
         ...
 
-    @property
+    @cached_property
     def unreadable(self) -> Mapping[type, str]:
         """Why this code could not read the result of a command, by the class of its calls."""
         ...

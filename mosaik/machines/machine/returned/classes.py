@@ -222,7 +222,7 @@ class ReturnedClasses(Classes):
             )
             marks = [_IS_TEXT] if issubclass(cls, Enum) else retired
             marked = replace(header, fields=(*header.fields, *marks))
-            return remember(self._marked, encoded, msgspec.msgpack.encode(marked))  # type: ignore[no-any-return]
+            remember(self._marked, encoded, msgspec.msgpack.encode(marked))
         return self._marked.get(encoded, encoded)
 
     def candidates(self, header: Header) -> list[Any]:

@@ -1,5 +1,6 @@
 """`Returned`: how one machine's code writes and reads what it returns, while one record is in force."""
 
+import inspect
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from typing import Any, Final, Literal, get_args
@@ -10,6 +11,8 @@ from mosaik.encoding.annotations import (
     class_in,
     union_members,
 )
+from mosaik.encoding.text_classes import text_classes_of
+from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import AdditionNotInForce, CodecError, ConfigError
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.listed import spell_annotation
@@ -199,11 +202,13 @@ def _classes_of(of: Any) -> list[type]:
             classes += map(type, get_args(member))
         elif member is None:
             classes.append(type(None))
-        elif cls is Any or not isinstance(cls, type):
+        elif cls is Any or not inspect.isclass(class_in(member)):
             classes.append(object)
-        elif issubclass(cls, dict) and hasattr(cls, "__total__"):
+        elif hasattr(cls, "__total__"):  # a `TypedDict`
             classes.append(dict)
+        elif cls is float:
+            classes += float, int
         else:
             generic = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
-            classes += (float, int) if cls is float else (generic or cls,)
+            classes += text_classes_of(cls) or (generic or validated_class(cls) or cls,)
     return classes

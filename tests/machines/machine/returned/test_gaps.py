@@ -53,9 +53,9 @@ class Group:
         result, rejection = self.written[release]
         error = codec.read(rejection)
         assert error.args == ("too much",)
-        attributes = error.__notes__[0] if type(error) is Rejected else vars(error)
+        attributes = error.__notes__[0] if error.__class__ is Rejected else error.__dict__
         try:
-            return vars(codec.read(result)), attributes
+            return codec.read(result).__dict__, attributes
         except CodecError as refusal:
             return str(refusal), attributes
 
@@ -180,7 +180,7 @@ def test_renamed_rejection_with_its_tag_arrives_both_ways() -> None:
 
 def test_command_waits_for_the_retirement_of_a_field_of_its_result() -> None:
     harness = Group([], RETIRED, rollout=True).harness
-    machine: Any = type(harness.machine)
+    machine = harness.machine.__class__
     with pytest.raises(VersionNotInForce, match=r"retirement of Receipt\.total"):
         harness.execute(machine.pay(700))
     harness.upgrade()
@@ -194,7 +194,7 @@ def test_planted_leader_that_does_not_wait_applies_what_old_members_cannot_read(
     edits(Runner._evaluate, "if has_caller and (field", "if False and (field").plant(monkeypatch)
     skips(Returned.require_retirements).plant(monkeypatch)  # The command also emits its result.
     harness = Group([], RETIRED, rollout=True).harness
-    machine: Any = type(harness.machine)
+    machine = harness.machine.__class__
     harness.execute(machine.pay(700))
 
 
