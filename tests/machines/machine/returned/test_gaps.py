@@ -253,7 +253,7 @@ async def test_cached_result_and_replayed_event_have_the_recorded_default(tmp_pa
 
 
 @pytest.mark.slow
-async def test_connected_client_follows_a_new_record(tmp_path: Path) -> None:
+async def test_idle_client_learns_a_new_record_before_its_command_is_applied(tmp_path: Path) -> None:
     async with deployed(FIRST, tmp_path):
         pass
     retired = shop(*RETIRED)
@@ -263,6 +263,5 @@ async def test_connected_client_follows_a_new_record(tmp_path: Path) -> None:
     ):
         assert await client.query(FIRST.total()) == 0
         await node.group.upgrade()
-        assert await client.query(FIRST.total()) == 0
         with pytest.raises(VersionNotInForce, match="the client could not read its result"):
             await client.execute(FIRST.pay(1))
