@@ -2,10 +2,12 @@
 
 import builtins
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
 
+from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.task_reports import TaskFilter
 from mosaik.groups.runtime.tasks import check_cancel, check_filter, check_function, check_retry
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -19,7 +21,7 @@ class HarnessTask(NamedTuple):
 
     Attributes:
         name: The task's name.
-        arguments: Its arguments by name. It is empty if the machine lacks the task.
+        arguments: Its arguments by name. It is empty if the machine lacks the task, or cannot read them.
         id: See `mosaik.TaskRun`.
         delay: The seconds until it is due, or 0.
         key: See `Task.using`.
@@ -107,8 +109,9 @@ class HarnessTasks:
         runner = self._runner()
         arguments: dict[str, Any] = {}
         if task.name in runner.definition.tasks:
-            call = runner.read_command(TaskStore(runner.rows).call_of(task))
-            arguments = msgspec.structs.asdict(call)
+            with suppress(CodecError):
+                call = runner.read_command(TaskStore(runner.rows).call_of(task))
+                arguments = msgspec.structs.asdict(call)
         return HarnessTask(
             name=task.name,
             arguments=arguments,
