@@ -23,8 +23,8 @@ AnyGroup = Group[Any, Any, Any]
 class Cluster:
     """Three voters with the simulator's timeouts: an election takes 0.7 to 1 s."""
 
-    def __init__(self, seed: int, snapshot_entries: int) -> None:
-        scenario = Scenario(snapshot_entries=snapshot_entries, tail_entries=8)
+    def __init__(self, seed: int, snapshot_entries: int, nodes: int = 3) -> None:
+        scenario = Scenario(nodes=nodes, snapshot_entries=snapshot_entries, tail_entries=8)
         self.world = World(seed, scenario, self, frozenset())
         self.nodes = self.world.nodes
 

@@ -141,10 +141,11 @@ class _Rollout:
 
     def _await_deliveries(self) -> None:
         for _ in range(_WAITS):
-            if not (missing := self._model.undelivered(self._read_journal())):
+            if not self._model.undelivered(self._read_journal()):
                 return
             self._deployment.advance(max(DELAYS))
-        raise AssertionError(f"arguments have not arrived exactly once: {missing}")
+        missing = self._model.undelivered(self._read_journal())
+        assert not missing, f"arguments have not arrived exactly once: {missing}"
 
     # The callers
 

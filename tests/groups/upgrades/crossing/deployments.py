@@ -258,9 +258,8 @@ class Group:
 @contextmanager
 def simulated_group(releases: Sequence[Release], size: int, seed: int) -> Generator[Group]:
     """Start a group whose members have the first release."""
-    cluster = Cluster(seed, snapshot_entries=0)
+    cluster = Cluster(seed, snapshot_entries=0, nodes=size)
     world = cluster.world
-    world.scenario = replace(world.scenario, nodes=size)
     with world.activate():
         assert world._directory is not None
         members = [_Member(world, cluster, f"n{it}", world._directory) for it in range(size)]
