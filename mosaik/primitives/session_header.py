@@ -38,6 +38,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from blake3 import blake3
 from msgspec import Struct
 
 from mosaik.errors import CodecError
@@ -210,6 +211,11 @@ def caller_of(payload: bytes) -> str:
 def has_session(payload: bytes) -> bool:
     """Return True if a command entry's payload starts with a session header."""
     return bool(payload) and payload[0] == SESSION_MARK
+
+
+def fingerprint_of(canonical: bytes) -> bytes:
+    """Return the hash of a command that follows the hash of its idempotency key."""
+    return blake3(canonical).digest(FINGERPRINT_SIZE)
 
 
 def has_key(payload: bytes) -> bool:

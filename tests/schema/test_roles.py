@@ -125,7 +125,7 @@ def test_calls_with_too_many_parts_are_refused_at_the_start(
 
 
 BUGS: dict[str, tuple[Change, str, str]] = {
-    "ignores results": (returns(model.Schema._returned, set()), "renamed", "result"),
+    "ignores results": (returns(model.Schema._returned, set[str]()), "renamed", "result"),
     "ignores events": (edits(model.Schema.roles.func, "self.events, ", ""), "renamed", "event"),
     "compares the enum of an argument by its values": (
         returns(compare._Arguments._meanings, ()),

@@ -16,13 +16,11 @@ from contextlib import suppress
 from functools import cached_property, partial, reduce
 from typing import Any, Final, NamedTuple
 
-from blake3 import blake3
-
 from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError
-from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
+from mosaik.primitives.session_header import KEY_SIZE, fingerprint_of, unwrap
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import (
     Editor,
@@ -36,11 +34,6 @@ from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.retired import retired_defaults
 from mosaik.schema.calls.tags import unknown_tags, untagged_parts
 from mosaik.schema.calls.tree import Pairs, Part, Record, Tree, Trees
-
-
-def fingerprint_of(canonical: bytes) -> bytes:
-    """Return the hash of a command that follows the hash of its idempotency key."""
-    return blake3(canonical).digest(FINGERPRINT_SIZE)
 
 
 class Calls(NamedTuple):

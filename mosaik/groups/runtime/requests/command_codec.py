@@ -17,10 +17,10 @@ from mosaik.primitives.session_header import (
     SESSION_OVERHEAD,
     command_of,
     commands_of,
+    fingerprint_of,
     require_no_effects,
     unwrap,
 )
-from mosaik.schema.calls.adapter import fingerprint_of
 from mosaik.schema.calls.names import NO_NAME, name_in
 from mosaik.state_machine.protocol.calls import Command, preview
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
