@@ -8,6 +8,7 @@ import tempfile
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import time_machine
@@ -185,7 +186,7 @@ def test_drill_fails_if_the_machine_cannot_replay_the_log(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run_production("Own", Counter.Increment(1))
-    monkeypatch.setattr(Own, "apply", lambda *_: 1 // 0)
+    monkeypatch.setattr(Own, "apply", Mock(side_effect=ZeroDivisionError, __module__=__name__))
     assert main(["drill", "--machine", f"{__name__}:Own"]) == 1
     assert "ZeroDivisionError" in capsys.readouterr().err
 

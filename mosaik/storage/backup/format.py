@@ -538,7 +538,7 @@ async def decrypt_backup(
             aclosing(in_blocks(rest, BLOCK_SIZE + OVERHEAD)) as messages,
         ):
             async for message in messages:
-                if crc32(preamble[:-4]).to_bytes(4) != preamble[-4:]:
+                if crc32(preamble[:-4]).to_bytes(4) != bytes(preamble[-4:]):
                     raise CodecError("its preamble fails its checksum")
                 context = block_context(bytes(preamble[:-4]), number)
                 if (plain := await run_in_thread(keys[0].decrypt, message, context)) is None:

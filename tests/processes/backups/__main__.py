@@ -11,7 +11,9 @@ def main() -> None:
     """Run once, and keep the members' files if that fails."""
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
     for name, default in Sizes()._asdict().items():
-        parser.add_argument(f"--{name}", type=type(default), default=default)
+        parser.add_argument(
+            f"--{name}", type=int if isinstance(default, int) else float, default=default
+        )
     parser.add_argument("--seed", type=int, default=0)
     options = vars(parser.parse_args())
     seed = options.pop("seed")
