@@ -44,8 +44,15 @@ def test_renamed_field_of_a_result_is_refused() -> None:
     assert cross("rename a field without a mark", [("result",)])["refused release"]
 
 
+#: All edits take about five minutes of CPU time. Every change passes a third of them, and a release all.
+_EDITS: Final = [
+    pytest.param(name, marks=[pytest.mark.release_only] if number % 3 else [])
+    for number, name in enumerate(EDITS)
+]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("edit", EDITS)
+@pytest.mark.parametrize("edit", _EDITS)
 def test_edit_is_refused_or_keeps_its_values_in_every_role(edit: str) -> None:
     print(cross(edit, COMBINATIONS))
 
