@@ -240,7 +240,6 @@ class Group:
 
     def upgrade(self) -> BaseException | None:
         outcome = self._member(self._members[0]).ask(lambda group: group.upgrade())
-        self.advance(_TIMEOUT)  # An idle client hears of the record within a second.
         return outcome if isinstance(outcome, BaseException) else None
 
     def advance(self, seconds: float) -> None:
