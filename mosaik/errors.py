@@ -642,7 +642,8 @@ class AdditionNotInForce(VersionNotInForce, CommandFailed):
     union. Send the command again after the rollout, also with the same idempotency key. Catch it as
     `VersionNotInForce`. It is also raised for what was removed or retired; then update the caller.
 
-    An existing command that merely stores something new waits instead, unless the addition needs an operator.
+    An existing call that merely stores something new, or reads a new index, waits instead, unless the
+    addition needs an operator.
     """
 
     @classmethod

@@ -35,6 +35,11 @@ class Backoff:
         self._pause = self._first
 
 
+def pause_after(waited: float) -> float:
+    """Return the seconds until the next attempt of a call that has waited for ``waited`` seconds."""
+    return min(max(waited / 2, 0.02), 0.5)
+
+
 class Budget:
     """A share of the event loop's time. Up to ``burst`` seconds of unused time can be spent at once."""
 

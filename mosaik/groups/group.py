@@ -391,7 +391,7 @@ class Group(Generic[C, Q, R]):
             query: A value of the state machine's query type.
             consistency: ``STRONG`` for a linearizable read (thesis §6.4), or ``WEAK`` for an
                 immediate read of this node's state, which may be stale. While the machine is being
-                restored from a snapshot, both kinds wait.
+                restored from a snapshot, or an index that the query reads is being added, both kinds wait.
 
         Returns:
             The state machine's result.

@@ -143,11 +143,15 @@ async def test_upgrade_waits_for_a_migration_that_outlasts_its_timeout(
             async with asyncio.timeout(30):
                 while "migrating" not in codes(await leader.group.inspect()):
                     pass
+            assert "calls_refused" not in codes(await leader.group.inspect())
             writes = [it.group.execute(Bell.ring("a"), timeout=6) for it in (leader, follower)]
             for write in writes:
                 with pytest.raises((Offline, OutcomeUnknown), match="migrating"):
                     await write
             assert await follower.group.query(Bell.heard()) == []
+            await leader.group.reconfigure(forward_timeout=1)
+            assert "calls_refused" in codes(await leader.group.inspect())
         finally:
             MAY_FINISH.set()
         assert await calls == [2, 2, 2]
+    assert "calls_refused" not in codes(await leader.group.inspect())

@@ -386,7 +386,7 @@ CATALOG: Final = {
     ),
     "calls_waiting": (
         "warning",
-        "Commands that worked before wait for the new schema or another leader: {reason}.",
+        "Calls that worked before wait for the new schema or another leader: {reason}.",
         "Finish the deployment. They go on by themselves, unless their timeout ends first.",
     ),
     "calls_refused": (
@@ -617,13 +617,15 @@ def _failing_calls(running: RunningGroup, view: View) -> Iterator[Problem]:
     # The migration of a newer version may convert the values, and must not hold up its own rollout.
     if (misfit := host.fitness.misfit) and host.applier.code.version == host.applier.version:
         yield problem("code_cannot_read", misfit=misfit)
-    if reason := host.deferrals.query_reason:
-        yield problem("calls_refused", reason=reason)
-    elif reason := host.deferrals.reason:
-        code = "calls_refused" if host.deferrals.have_failed(timeout) else "calls_waiting"
-        yield problem(code, reason=reason)
+    deferrals = host.deferrals
+    if deferrals.reason and deferrals.have_failed(timeout):
+        yield problem("calls_refused", reason=deferrals.reason)
+    elif deferrals.query_reason and deferrals.have_queries_failed:
+        yield problem("calls_refused", reason=deferrals.query_reason)
     elif host.leader.runs_migrations and host.activation.pending_seconds(view) > timeout:
         yield problem("calls_refused", reason="the migration outlasts the timeout of commands")
+    elif reason := deferrals.reason or deferrals.query_reason:
+        yield problem("calls_waiting", reason=reason)
 
 
 def _describe_split(running: RunningGroup) -> str:

@@ -23,8 +23,10 @@ from mosaik.errors import (
     Rejected,
     ResultUnavailable,
 )
+from mosaik.groups.runtime.machine.versions.deferral import Deferrals
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
+from mosaik.machines.machine.sweeps import planning
 from mosaik.schema.recorded import read_record
 from tests.admin.convert.machines import (
     ALONE,
@@ -328,3 +330,26 @@ async def test_planted_bug_loses_something(
     planted.plant(monkeypatch)
     with pytest.raises((AssertionError, GroupTerminated, IdempotencyConflict, ResultUnavailable)):
         await check()
+
+
+@pytest.mark.slow
+async def test_query_waits_while_a_large_index_is_built_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    failed: list[object] = []
+    on_query_failed, start = Deferrals.on_query_failed, planning.start_sweeps
+
+    def note(deferrals: Deferrals, query: object, error: BaseException) -> None:
+        failed.append(query)
+        on_query_failed(deferrals, query, error)
+
+    monkeypatch.setattr(Deferrals, "on_query_failed", note)
+    monkeypatch.setattr(planning, "needs_slices", lambda *_: True)
+    monkeypatch.setattr(
+        planning, "start_sweeps", lambda rows, sweeps, now: start(rows, sweeps, now + 1000)
+    )
+    convert_and_restore("lmdb", "rocksdb")
+    async with restored_node(are_timers_due=False) as network:
+        shop = await join(network, "shop", Shop(), THREE)
+        assert acknowledged().orders.keys() <= (await shop.query(Shop.indexed())).keys()
+    assert failed

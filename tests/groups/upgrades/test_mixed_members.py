@@ -179,6 +179,59 @@ async def test_leader_that_stops_hands_over_to_the_best_code(nodes: Nodes) -> No
     assert (old.group.is_leader, term(old)) == (True, before + 1)
 
 
+async def only_the_leader_has_old_code(nodes: Nodes) -> tuple[Node, Node]:
+    """Return the leader and a follower."""
+    await nodes.form(OLD(), OLD(), OLD())
+    old, *others = await nodes.by_role()
+    for node in others:
+        await node.restart(NEW())
+    await asyncio.sleep(1)
+    assert old.group.is_leader
+    return old, others[0]
+
+
+@pytest.mark.slow
+async def test_leader_that_stops_hands_over_once_even_to_worse_code(nodes: Nodes) -> None:
+    old, new = await only_the_leader_has_old_code(nodes)
+    before = term(old)
+    await old.group.close()
+    await asyncio.sleep(0.2)  # less than an election timeout
+    assert term(new) == before + 1
+    await asyncio.sleep(10)
+    assert term(new) == before + 1
+
+
+@pytest.mark.slow
+async def test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_turn(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old, new = await only_the_leader_has_old_code(nodes)
+    purger, before = old.group._running.purger, term(old)
+    rewrite_store, terms = purger._rewrite_store, list[int]()
+
+    async def rewrite_slowly() -> Any:
+        await asyncio.sleep(5)
+        terms.append(term(old))
+        return await rewrite_store()
+
+    monkeypatch.setattr(purger, "_rewrite_store", rewrite_slowly)
+    assert not (await new.group.purge()).outstanding
+    await asyncio.sleep(10)
+    assert terms == [before + 1]
+    assert (old.group.is_leader, term(old)) == (True, before + 2)
+
+
+@pytest.mark.slow
+async def test_purge_scenario_detects_its_planted_bug(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(leadership._can_lead, " or status.is_busy", "").plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_turn(
+            nodes, monkeypatch
+        )
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "change",

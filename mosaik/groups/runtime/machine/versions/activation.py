@@ -90,6 +90,7 @@ class VersionGate:
         self._applier = applier
         self._code = applier.code
         self._isolates_queries = internals_of(machine).isolates_queries
+        #: It raises `QueryDeferred` if the query should wait.
         self.on_query_failed: Callable[[object, Exception], None] = lambda query, error: None
 
     @property
@@ -348,10 +349,10 @@ class Activation:
         return record.version >= version and not self._code.has_changes(record)
 
     def is_expected(self, view: View) -> bool:
-        """At the leader, return True if its changes need no operator, but at most the members' restarts."""
+        """Return True if this code's changes need no operator, but at most the members' restarts."""
         if self._pending(view) is not None:
             return True
-        if self.failure or (self.obstacle is not None and self.obstacle.needs_operator):
+        if self.describe_failure(view) or (self.obstacle and self.obstacle.needs_operator):
             return False
         bonded = filter(None, self.members(view).values())
         return self._is_awaited or all(each.auto_upgrade for each in bonded)

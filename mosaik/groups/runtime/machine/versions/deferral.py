@@ -1,4 +1,4 @@
-"""The calls that worked before a deployment, and that the leader's code cannot run now.
+"""The calls that worked before a deployment, and that the new code cannot run yet.
 
 Theory of operation
 -------------------
@@ -11,14 +11,20 @@ repeats it until its timeout, as it does after a change of leader. The session t
 commands behind it, and other senders do not wait. A command without a session has no sender that would repeat
 it, so it cannot be deferred.
 
-Any other such command fails, and so does a query that has begun to read an index which is not built. The
-status reports all of these until their cause is gone.
+A query that has begun to read an index which is not built is deferred too, by the member that runs it. That
+member's `ReadQueue`, or the client, repeats it until its timeout. No other call waits for it. A client moves
+to the leader meanwhile, which has the previous code as long as any voter does.
+
+Any other such call fails. The status reports all of these until their cause is gone.
 """
 
 import asyncio
+from math import inf
 from typing import Final
 
-from mosaik.errors import AdditionNotInForce
+from mosaik._util.pacing import pause_after
+from mosaik.consensus import View
+from mosaik.errors import AdditionNotInForce, QueryOffline
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Hindrance, Leader
 from mosaik.groups.runtime.machine.versions.activation import Activation
@@ -28,6 +34,12 @@ from mosaik.schema.recorded import structure_of
 from mosaik.state_machine.protocol.calls import text_of
 
 _MAX_REASON: Final = 300
+#: Seconds without an attempt after which no query is waiting here, as when a client has moved on.
+_QUERY_BREAK: Final = 2 * pause_after(inf)
+
+
+class QueryDeferred(QueryOffline):
+    """A query must be repeated later, for the reason in the message. No caller receives this error."""
 
 
 def lacking_addition(applier: Applier, call: object, error: BaseException) -> Hindrance | None:
@@ -40,7 +52,7 @@ def lacking_addition(applier: Applier, call: object, error: BaseException) -> Hi
 
 
 class Deferrals:
-    """The leader's decision which commands wait, and what it remembers of that for the status."""
+    """The decision which calls wait, and what this node remembers of that for the status."""
 
     def __init__(
         self,
@@ -61,19 +73,35 @@ class Deferrals:
         self._hindrance = Hindrance("")
         self._since = 0.0
         self._has_refused = False
-        #: The schema under which a query was refused on this node, and why.
-        self._refused_query = b"", ""
+        #: The schema under which queries were hindered on this node, and the last cause.
+        self._hindered_query = b"", ""
+        #: The first and the latest attempt of the queries that have waited without a break.
+        self._first_attempt = self._last_attempt = -inf
+        self.have_queries_failed = False
+        """True if queries were refused for the `query_reason`, or have waited for their timeout."""
 
     def on_query_failed(self, query: object, error: BaseException) -> None:
-        """Remember the error if a deployment has caused it."""
-        if hindrance := lacking_addition(self._applier, query, error):
-            self._refused_query = structure_of(self._applier.machine_record), hindrance.reason
+        """Remember the error if a deployment has caused it. Raise `QueryDeferred` if the query must wait."""
+        if (hindrance := lacking_addition(self._applier, query, error)) is None:
+            return
+        now = self._clock()
+        if not self.query_reason:
+            self._first_attempt, self.have_queries_failed = now, False
+        self._last_attempt = now
+        self._hindered_query = structure_of(self._applier.machine_record), hindrance.reason
+        view, waited = self._port.view, now - self._first_attempt
+        is_deferred = view is None or self._is_addition_expected(view)
+        is_last = waited + pause_after(waited) >= self._port.settings.query_timeout
+        self.have_queries_failed |= is_last or not is_deferred
+        if is_deferred:
+            raise QueryDeferred(f"it waits for the new schema: {hindrance.reason}", query)
 
     @property
     def query_reason(self) -> str:
         """Like `reason`, for the queries on this node."""
-        schema, reason = self._refused_query
-        if not reason or self._applier.is_suspended:
+        schema, reason = self._hindered_query
+        is_waiting = self._clock() < self._last_attempt + _QUERY_BREAK
+        if not (is_waiting or self.have_queries_failed) or self._applier.is_suspended:
             return ""
         is_current = schema == structure_of(self._applier.machine_record)
         return reason[:_MAX_REASON] if is_current and self._lacks_addition() else ""
@@ -101,7 +129,11 @@ class Deferrals:
             return True
         if hindrance.is_unreadable:  # Only a migration changes the rows.
             return applier.code.version > applier.version and self._activation.is_expected(view)
-        if self._activation.has_reached(applier.code.version):
+        return self._is_addition_expected(view)
+
+    def _is_addition_expected(self, view: View) -> bool:
+        """Return True if all that this code adds will become usable without an operator."""
+        if self._activation.has_reached(self._applier.code.version):
             return not any(each.fault for each in self._leader.sweeps() if each.kind != "backfill")
         return self._activation.is_expected(view)
 

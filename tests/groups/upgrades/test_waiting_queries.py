@@ -1,0 +1,149 @@
+"""A release adds an index, and calls that worked before read it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik import Client, Consistency
+from mosaik.client.dispatcher import Dispatcher
+from mosaik.errors import QueryOffline, VersionNotInForce
+from mosaik.groups.runtime.machine.versions.deferral import Deferrals
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.machines.machine.replication.code import RowsCode
+from tests.groups.fakes import KEY, World
+from tests.groups.upgrades.releases import attribute, release
+from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.test_additions import lead, read, run
+from tests.groups.upgrades.test_mixed_members import problems
+from tests.planting import Change, edits, returns
+from tests.waiting import until
+
+COUNT = "    @query\n    def count(self) -> int: return len(self.orders)\n"
+INDEX = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
+EARLY = "    @query\n    def early(self) -> int: return len(self.by)\n"
+OLD = release(("    @query\n", f"{COUNT}    @query\n"))
+NEW = release(INDEX, ("    @query\n", f"{COUNT.replace('orders', 'by')}{EARLY}    @query\n"))
+#: So many rows that the leader builds the index in slices.
+ROWS = 600
+
+
+def client_of(world: World, node: Node, **options: Any) -> Client[Any, Any, Any]:
+    options |= {"bootstrap": node.host.transport.addresses, "key": KEY}
+    return Client(world.network, machine=OLD(), transport=world.hub.bind, **options)
+
+
+async def last_member_is_down(nodes: Nodes, **settings: Any) -> tuple[Node, Node, Node]:
+    """Return the leader, a follower, and the last member with the old code."""
+    leader, follower, last = await nodes.form(OLD(), OLD(), OLD(), **settings)
+    await run(leader, "self.orders['a'] = Order(1)")
+    for node in leader, follower:
+        await node.restart(NEW())
+    await last.group.close()
+    await lead(leader, nodes)
+    return leader, follower, last
+
+
+@pytest.mark.slow
+async def test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
+    nodes: Nodes, world: World, **settings: Any
+) -> None:
+    leader, follower, last = await last_member_is_down(nodes, **settings)
+    async with client_of(world, leader) as client:
+        await client.execute(OLD.run("pass"))
+        callers: list[Any] = [leader.group, follower.group]
+        calls = [it.query(NEW.count(), each) for it in callers for each in Consistency]
+        calls += [client.query(OLD.count(), each) for each in Consistency]
+        command = follower.group.execute(NEW.run("self.limit = len(self.by)"))
+        await asyncio.sleep(0.2)
+        assert not any(each.done() for each in (*calls, command))
+        others = [it.query(NEW.read("self.limit")) for it in callers]
+        assert await asyncio.gather(*others, client.query(OLD.read("self.limit"))) == ["10"] * 3
+        await client.execute(OLD.run("self.limit = 11"))
+        (early,) = await asyncio.gather(follower.group.query(NEW.early()), return_exceptions=True)
+        assert isinstance(early, VersionNotInForce)
+        assert await problems(follower) == {"calls_waiting": "warning"}
+        last.start(NEW())
+        assert await asyncio.gather(*calls, return_exceptions=True) == [1] * 6
+    await command
+    assert await read(follower, "self.limit") == "1"
+    assert not await problems(leader) | await problems(follower)
+
+
+@pytest.mark.slow
+async def test_query_under_a_read_lease_waits_too(nodes: Nodes, world: World) -> None:
+    await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
+        nodes, world, read_lease=0.5
+    )
+
+
+@pytest.mark.slow
+async def test_query_that_waits_in_vain_names_the_index_and_is_critical(
+    nodes: Nodes, world: World
+) -> None:
+    leader, follower, _ = await last_member_is_down(nodes)
+    async with client_of(world, leader, timeout=6) as client:
+        calls = [follower.group.query(NEW.count(), each) for each in Consistency]
+        calls.append(client.query(OLD.count()))
+        await asyncio.sleep(2)
+        await client.query(OLD.read("1"))
+        for call in calls:
+            with pytest.raises(QueryOffline, match=r"timed out.*reads the index Shop\.by"):
+                await call
+    await asyncio.sleep(3)
+    assert await problems(leader) == await problems(follower) == {"calls_refused": "critical"}
+    assert follower.group._running.requests._reads._waiting == 0
+
+
+@pytest.mark.slow
+async def test_client_gets_its_answer_from_a_member_with_the_previous_code(
+    nodes: Nodes, world: World
+) -> None:
+    await nodes.form(OLD(), OLD(), OLD())
+    leader, follower, _ = await nodes.by_role()
+    await run(leader, "self.orders['a'] = Order(1)")
+    await follower.restart(NEW())
+    async with client_of(world, follower) as client:
+        assert await client.query(OLD.count()) == 1
+    await asyncio.sleep(10)
+    assert not await problems(follower)
+
+
+async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD(), auto_upgrade=False)
+    await node.restart(release(attribute("daily: Table[int, int]"), attribute("tax: int = 7"))())
+    assert await read(node, "len(self.daily), self.daily.get(1), self.tax") == "(0, None, 7)"
+    assert not await problems(node)
+
+
+async def test_existing_calls_wait_while_a_sole_member_builds_the_index(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD())
+    for start in range(0, ROWS, 100):
+        await run(node, f"for n in range({start}, {start + 100}): self.orders[str(n)] = Order(n)")
+    group = await node.restart(NEW())
+    await until(lambda: bool(group._running.host.leader.sweeps()))
+    with pytest.raises(VersionNotInForce, match="is being built"):
+        await group.query(NEW.early(), Consistency.WEAK)
+    query = group.query(NEW.count(), Consistency.WEAK)
+    await run(node, "self.limit = len(self.by)")
+    assert (await query, await read(node, "self.limit")) == (ROWS, str(ROWS))
+
+
+BUGS: dict[str, Change] = {
+    "no wait": edits(Deferrals.on_query_failed, "if is_deferred:", "if False:"),
+    "early query waits": returns(RowsCode.is_established, True),
+    "member does not repeat": edits(ReadQueue._end_pause, "if has_expired:", "if True:"),
+    "client does not repeat": edits(Dispatcher._defer, "self._enqueue, batch", "id, batch"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+async def test_scenario_detects_its_planted_bug(
+    name: str, nodes: Nodes, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    BUGS[name].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(nodes, world)
