@@ -118,6 +118,19 @@ async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(nodes
     assert not await problems(node)
 
 
+async def test_query_that_catches_the_error_and_scans_is_served(nodes: Nodes) -> None:
+    body = "\n        try: return len(self.by)\n        except VersionNotInForce: return"
+    scanning = release(
+        INDEX,
+        ("class Plan", "from mosaik.errors import VersionNotInForce\nclass Plan"),
+        ("    @query\n", COUNT.replace(" return", body) + "    @query\n"),
+    )
+    (node,) = await nodes.form(OLD(), auto_upgrade=False)
+    await run(node, "self.orders['a'] = Order(1)")
+    assert await (await node.restart(scanning())).query(scanning.count()) == 1
+    assert not await problems(node)
+
+
 async def test_existing_calls_wait_while_a_sole_member_builds_the_index(nodes: Nodes) -> None:
     (node,) = await nodes.form(OLD())
     for start in range(0, ROWS, 100):
