@@ -267,7 +267,7 @@ groups:
           description: "The node's status has the details; see The backup has a problem in the runbook."
 
       - alert: MosaikBackupFailing
-        expr: mosaik_problems{code=~"backup_failing|backup_keys_differ"} > 0
+        expr: mosaik_problems{code=~"backup_failing|backup_keys_differ|backup_shared"} > 0
         for: 10m
         labels:
           severity: warning

@@ -15,8 +15,8 @@ two objects contradict each other, all from there on are left out: a restore nev
 
 import asyncio
 import shutil
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Generator, Sequence
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -47,6 +47,7 @@ from mosaik.storage.backup.continuous.coverage import by_chain
 from mosaik.storage.backup.continuous.names import BackupObject
 from mosaik.storage.backup.continuous.plan import (
     cut_after,
+    list_clusters,
     plan_path,
     select_cluster,
     select_groups,
@@ -109,11 +110,57 @@ def fetch_backups(
                     "--group, or restore all to their ends or to a time with --all-groups"
                 )
             chosen = [select_cluster(objects, group, selection.clusters) for group in groups]
-            return [await _Fetch(bucket, directory, selection, progress).run(it) for it in chosen]
+            fetched: list[Fetched] = []
+            for group, own in zip(groups, chosen, strict=True):
+                _warn_if_rebound(own, objects)
+                with _naming_group(group) if len(groups) > 1 else nullcontext():
+                    fetched.append(await _Fetch(bucket, directory, selection, progress).run(own))
+            return fetched
         finally:
             await bucket.close()
 
     return run_blocking(fetch)
+
+
+def fetch_clusters(url: str, group: bytes) -> list[str]:
+    """Return the starts of the hex ids of the clusters that have shipped a group's objects. Blocks."""
+
+    async def fetch() -> list[str]:
+        bucket = open_bucket(url)
+        try:
+            return list_clusters(await bucket.list(), group.hex())
+        finally:
+            await bucket.close()
+
+    return run_blocking(fetch)
+
+
+def _warn_if_rebound(own: Sequence[BackupObject], objects: Sequence[BackupObject]) -> None:
+    """Warn if the cluster of ``own`` has gone on under another group id."""
+    chain = own[0].chain
+    newest = max(
+        (each for each in objects if each.chain.cluster == chain.cluster),
+        key=lambda each: (each.last, each.chain.group == chain.group),
+    )
+    if newest.chain.group != chain.group:
+        warn(
+            f"group {chain.group} was rebound. Its later commands, up to {newest.end}, are in the "
+            f"backup of group {newest.chain.group}"
+        )
+
+
+@contextmanager
+def _naming_group(group: str) -> Generator[None]:
+    """Say which of several groups lacks the point."""
+    try:
+        yield
+    except NotRetained as error:
+        raise NotRetained(
+            f"group {group}: {error}. Restore this group apart from the others, by naming the groups "
+            "of each restore with --group",
+            first=error.first,
+            last=error.last,
+        ) from error
 
 
 class _Unusable(Exception):

@@ -95,7 +95,8 @@ from mosaik.transport.identity import Identity
 OTHER_HOSTS: Final = (
     "do not restore this backup on the other hosts: each restore is a separate cluster, and each would "
     "accept writes. Stop the other members, set their data directories aside, and start them empty, so "
-    "that they join this node. If this is a copy for a test, list no other member's address in its file"
+    "that they join this node. If this is a copy for a test, remove [backup] and the other members' "
+    "addresses from its file"
 )
 
 

@@ -155,7 +155,7 @@ def _entries() -> _Samples:
 
 def _backup_names() -> Iterator[str]:
     for key, is_base in (("", True), ("c" * 16, False)):
-        stored = BackupObject(Chain("a" * 16, "b" * 16, key), 1, 2, 3, 4, 5, 6, is_base)
+        stored = BackupObject(Chain("a" * 16, "f" * 16, "b" * 16, key), 1, 2, 3, 4, 5, 6, is_base)
         yield f"backup object: {stored.name}"
 
 

@@ -81,6 +81,8 @@ async def _run(operator: Operator, members: int, *, backups: bool) -> PurgeRepor
 
 def _format_backup(backup: BackupPurgeReport) -> str:
     name = f"the backup in {backup.url}"
+    if backup.has_other_chains:
+        name += ", apart from the objects of other clusters or group ids,"
     if backup.state == "done":
         return f"{name} holds none of the erased values"
     if backup.erased_at is not None:

@@ -195,9 +195,10 @@ def _format_backup(report: GroupReport) -> list[str]:
         f"to {format_utc(each.last_time)} (indices {each.first_index:,} to {each.last_index:,})"
         for each in backup.ranges
     ]
-    if backup.other_clusters:
-        clusters = ", ".join(each[:10] for each in backup.other_clusters)
-        lines.append(f"  other clusters, which are never deleted: {clusters}")
+    for kind, ids in (("clusters", backup.other_clusters), ("group ids", backup.other_groups)):
+        if ids:
+            listed = ", ".join(each[:10] for each in ids)
+            lines.append(f"  other {kind}, which are never deleted: {listed}")
     return [*map(printable, lines)]
 
 

@@ -36,6 +36,8 @@ class BackupReport(msgspec.Struct, frozen=True, kw_only=True):
         ranges: The newest 100 ranges that can be restored, oldest first. Gaps separate them.
         other_clusters: The ids, in hex, of up to 100 other clusters of this group that have objects at
             the URL. Those are never deleted.
+        other_groups: Up to 100 other ids, in hex, under which this group has objects there, as from
+            before a rebind. Those are never deleted either.
     """
 
     url: str
@@ -46,6 +48,7 @@ class BackupReport(msgspec.Struct, frozen=True, kw_only=True):
     lag: float
     ranges: tuple[RestorableRange, ...]
     other_clusters: tuple[str, ...]
+    other_groups: tuple[str, ...]
 
 
 class BackupPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,17 +56,20 @@ class BackupPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         url: The backup's URL, without secrets.
-        state: ``"done"`` if it holds nothing of this cluster from before the purge, ``"retained"`` until
-            retention deletes that, ``"working"`` on deleting it now, or ``"failed"`` while the backup
-            has a problem. The members go on by themselves.
+        state: ``"done"`` if it holds nothing of this cluster and group id from before the purge,
+            ``"retained"`` until retention deletes that, ``"working"`` on deleting it now, or ``"failed"``
+            while the backup has a problem. The members go on by themselves.
         erased_at: If it is retained: when the last erased value leaves the backup, in seconds since 1970.
         error: If it has failed: the codes of the problems, which the status explains.
+        has_other_chains: The backup also has objects of another cluster or id of the group. They may hold
+            the erased values, and are never deleted.
     """
 
     url: str
     state: str
     erased_at: float | None = None
     error: str = ""
+    has_other_chains: bool = False
 
 
 def format_utc(seconds: float) -> str:

@@ -19,7 +19,7 @@ BACKUP_PROBLEMS: Final = {
         "warning",
         "The backup cannot restore the indices {first:,} to {last:,}. Later ones are not affected.",
         "The log was pruned before it was shipped, or objects were deleted. To outlast a longer outage, "
-        "raise [backup] hold. This is reported for a day.",
+        "raise [backup] hold. Each member reports this for a day.",
     ),
     "backup_forked": (
         "warning",
@@ -36,6 +36,12 @@ BACKUP_PROBLEMS: Final = {
         "warning",
         "Another member ships the backup with another encryption key, or with none.",
         "Give all members the same encryption_key_file. Until then, each key has its own copy of the backup.",
+    ),
+    "backup_shared": (
+        "warning",
+        "Another running cluster of this group, {cluster}, ships to the same backup.",
+        "If one of the two is a copy for a test, remove [backup] from its file, and delete the objects "
+        "with its id in their names. Otherwise stop one, because both accept writes.",
     ),
     "backup_unencrypted": (
         "warning",

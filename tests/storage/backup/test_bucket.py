@@ -248,8 +248,8 @@ async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes])
     """Replace the run that has the same start, as if names held only that."""
     data = [block async for block in blocks]
     await pause(store.random.expovariate(1))
-    start = name.split("-")[:5]
-    for other in [each for each in store._objects if each.split("-")[:5] == start]:
+    start = name.split("-")[:6]
+    for other in [each for each in store._objects if each.split("-")[:6] == start]:
         if name.endswith(".run") and other.endswith(".run"):
             del store._objects[other]
     store._objects[name] = data

@@ -135,6 +135,10 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
             f"the backup of cluster {each[:10]} in {shipper.url}, which this cluster does not own"
             for each in shipper.report().other_clusters
         ]
+        foreign += [
+            f"the backup of group {each[:10]} in {shipper.url}, as from before a rebind"
+            for each in shipper.report().other_groups
+        ]
     return PurgeReport(
         index=purger.record.index,
         members=members,

@@ -19,5 +19,5 @@ storage backend, so it works with every store and every machine.
 The group never waits for any of this, except for a limited time when it closes and in a purge.
 
 `shipper` runs all that, and `upkeep` is its second task. `listing` is what a member knows of the bucket,
-`schedule` decides what is due, `source` reads the log, and `status` reports.
+`schedule` decides what is due, `source` reads the log, `gaps` notices what is missing, and `status` reports.
 """

@@ -14,7 +14,9 @@ class Listing:
         corrupt: The objects that have failed their verification. Nothing relies on them.
         own: The rest of ``chain``.
         other_keys: This cluster's chains under other encryption keys.
-        other_clusters: The ids of the other clusters that have objects.
+        foreign: The chains of other clusters and of other group ids. This member never deletes them.
+        other_clusters: The ids of those clusters.
+        other_groups: Those group ids, as from before a rebind.
     """
 
     def __init__(
@@ -28,9 +30,9 @@ class Listing:
         self.corrupt: Final = self.objects & corrupt
         chains = by_chain(self.objects - self.corrupt)
         self.own: Final = chains.pop(chain, Coverage())
-        self.other_keys: Final = [
-            it for name, it in chains.items() if name.cluster == chain.cluster
-        ]
+        self.other_keys: Final = [it for name, it in chains.items() if self._is_ours(name)]
+        self.foreign: Final = [it for name, it in chains.items() if not self._is_ours(name)]
+        self.other_groups: Final = sorted({name.group for name in chains} - {chain.group})
         self.other_clusters: Final = sorted({name.cluster for name in chains} - {chain.cluster})
         self.lacks_key: Final = not chain.key and any(name.key for name in chains)
         """True if this member would put plain objects beside encrypted ones."""
@@ -56,5 +58,8 @@ class Listing:
 
     def before(self, index: int) -> list[BackupObject]:
         """Return this cluster's objects, under any key, that hold something from before ``index``."""
-        cluster = self.chain.cluster
-        return [it for it in self.objects if it.chain.cluster == cluster and it.after < index]
+        return [it for it in self.objects if self._is_ours(it.chain) and it.after < index]
+
+    def _is_ours(self, chain: Chain) -> bool:
+        # A copy of the disks that was rebound has this cluster's id, and may be running.
+        return (chain.group, chain.cluster) == (self.chain.group, self.chain.cluster)

@@ -11,6 +11,8 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik._util.loops import run_in_thread
 from mosaik._util.pacing import Backoff
 from mosaik.config import BackupSection
@@ -18,6 +20,7 @@ from mosaik.errors import MosaikError
 from mosaik.groups.runtime.backup_reports import BackupPurgeReport, BackupReport
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.shipping import status
+from mosaik.groups.runtime.shipping.gaps import Gaps
 from mosaik.groups.runtime.shipping.listing import Listing
 from mosaik.groups.runtime.shipping.schedule import Schedule
 from mosaik.groups.runtime.shipping.source import LogSource, ShippedGroup
@@ -25,7 +28,7 @@ from mosaik.groups.runtime.shipping.upkeep import Plan, Upkeep
 from mosaik.groups.runtime.snapshots.inventory import LogHold, index_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup.continuous.bucket import Bucket, ForkedBackup, open_bucket
-from mosaik.storage.backup.continuous.names import BackupObject, Chain, group_prefix
+from mosaik.storage.backup.continuous.names import BackupObject, Chain
 
 #: Seconds for which a closing group, and a member's turn in a purge, wait for the last runs.
 _FLUSH_TIMEOUT: Final = 5.0
@@ -59,6 +62,7 @@ class _Progress:
         self.chain: Final = chain
         self.listing: Listing | None = None
         self.listed_at = -inf
+        self.gaps: Final = Gaps()
         #: The term in which the member has listed as the leader, and the purge that it has listed after.
         self.led_term = self.seen_purge = 0
         #: The applied index that the bucket should have by the next periodic listing, and when it was seen.
@@ -122,8 +126,10 @@ class Shipper:
             await asyncio.wait_for(self._bucket.close(), _BRIEF_WAIT)
 
     async def list_clusters(self) -> list[str]:
-        """Return the ids of the clusters of this group that have objects in the bucket."""
-        objects = await self._bucket.list(group_prefix(self._group.port.config.group_id))
+        """Return the ids of the clusters of this group that have objects, with any parameters."""
+        objects = await self._bucket.list_related(
+            Chain.of(self._group.port.config.group_id, b"", ())
+        )
         return sorted({each.chain.cluster[:10] for each in objects})
 
     async def flush(self, index: int | None = None) -> None:
@@ -165,6 +171,8 @@ class Shipper:
                 found["backup_failing"] = {"action": action, "error": retries.error}
         if self._bucket.watch.is_stalled:
             found["backup_failing"] = {"action": "reach", "error": "a call that does not return"}
+        if gap := progress.gaps.latest(self._group.log_time()):
+            found["backup_gap"] = {"first": gap[0], "last": gap[1]}
         if progress.listing is not None:
             found |= status.find_problems(progress.listing, self._group.log_time())
         return found
@@ -178,7 +186,8 @@ class Shipper:
             await asyncio.wait([task], timeout=_BRIEF_WAIT)
         purge, now_ms = self._group.host.applier.sessions.purge, self._group.log_time()
         listing = self._progress.listing
-        return status.describe_purge(self.url, self._schedule, listing, purge, now_ms, problems)
+        report = status.describe_purge(self.url, self._schedule, listing, purge, now_ms, problems)
+        return replace(report, has_other_chains=bool(listing and listing.foreign))
 
     def _lag(self) -> float:
         listing, now = self._progress.listing, self._loop.time()
@@ -314,7 +323,8 @@ class Shipper:
             await self._consider_upkeep(source, progress, is_leader=bool(term))
 
     async def _list(self, progress: _Progress) -> Listing:
-        objects = await self._bucket.list(group_prefix(self._group.port.config.group_id))
+        assert progress.chain is not None
+        objects = await self._bucket.list_related(progress.chain)
         progress.listed_at = self._loop.time()
         return await self._learn(progress, objects)
 
@@ -322,6 +332,8 @@ class Shipper:
         assert progress.chain is not None
         corrupt = frozenset(self._upkeep.corrupt)
         listing = progress.listing = await run_in_thread(Listing, progress.chain, objects, corrupt)
+        if self._source is not None:
+            progress.gaps.update(listing, self._schedule, self._source.facts())
         self._update_hold()
         return listing
 

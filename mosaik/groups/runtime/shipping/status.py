@@ -13,10 +13,8 @@ Problems = dict[str, dict[str, object]]
 
 #: The lag in seconds that is a problem. If only followers reach the bucket, two minutes are normal.
 MAX_LAG: Final = 300.0
-#: For how long a gap is a problem. Nothing can close it, so the status should not stay degraded.
-_GAP_MS: Final = 86_400_000
-#: For how long after its last object another key counts as being in use.
-_KEY_MS: Final = 600_000
+#: For how long after its last object another chain counts as being in use.
+_IN_USE_MS: Final = 600_000
 #: The most ranges and clusters in a report.
 _MAX_LISTED: Final = 100
 #: The problems with which a purge does not advance in the backup.
@@ -45,26 +43,26 @@ def describe(url: str, schedule: Schedule, listing: Listing | None, lag: float) 
         lag=lag,
         ranges=ranges,
         other_clusters=tuple(listing.other_clusters[:_MAX_LISTED]) if listing else (),
+        other_groups=tuple(listing.other_groups[:_MAX_LISTED]) if listing else (),
     )
 
 
 def find_problems(listing: Listing, now_ms: int) -> Problems:
     """Return the problems that a listing shows at the log time ``now_ms``."""
     found, own = Problems(), listing.own
-    if own.gaps and now_ms - (gap := own.gaps[-1]).last.time_ms < _GAP_MS:
-        # A gap ends with a base, which can be restored, or else with the newest run.
-        last = gap.last.index - (gap.last.index <= listing.recovery_index)
-        if last > gap.first.index:
-            found["backup_gap"] = {"first": gap.first.index + 1, "last": last}
     if listing.corrupt:
         found["backup_corrupt"] = {"count": len(listing.corrupt), "name": min(listing.corrupt).name}
     if listing.lacks_key:
         found["backup_unencrypted"] = {}
     elif own.bases and any(
-        end.last > own.bases[0].last and now_ms - end.end_ms < _KEY_MS
+        end.last > own.bases[0].last and now_ms - end.end_ms < _IN_USE_MS
         for end in filter(None, (each.newest for each in listing.other_keys))
     ):
         found["backup_keys_differ"] = {}
+    for end in filter(None, (each.newest for each in listing.foreign)):
+        # A cluster that this one has replaced stopped before this one's first base.
+        if own.bases and end.end_ms > max(own.bases[0].end_ms, now_ms - _IN_USE_MS):
+            found["backup_shared"] = {"cluster": end.chain.cluster[:10]}
     return found
 
 

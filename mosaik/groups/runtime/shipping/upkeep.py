@@ -45,10 +45,10 @@ class Upkeep:
         self.corrupt.discard(stored)  # An object of that name has been replaced.
 
     def on_elected(self, listing: Listing, now_ms: int) -> None:
-        """Take over the verification of the runs that the previous leader cannot have merged yet."""
+        """Take over the verification of the objects that the previous leader may not have read back."""
         since_ms = now_ms - 1000 * self._schedule.merge
         self.unread.update(
-            {each for each in listing.own.runs if each.end_ms > since_ms} - self._merged
+            {each for each in listing.own.objects if each.end_ms > since_ms} - self._merged
         )
 
     def plan(self, listing: Listing, log: LogFacts) -> Plan:

@@ -64,7 +64,15 @@ class Bucket:
 
     async def list(self, prefix: str = "") -> builtins.list[BackupObject]:
         """Return the objects whose names start with ``prefix``, sorted."""
-        names = await self.watch.wait(self.store.names(prefix))
+        return await self._parse(await self.watch.wait(self.store.names(prefix)))
+
+    async def list_related(self, chain: Chain) -> builtins.list[BackupObject]:
+        """Return the objects of the chains that are related to ``chain``, whose cluster may be empty."""
+        names = await self.watch.wait(self.store.names(""))
+        ids = [each for each in (chain.group, chain.family, chain.cluster) if each]
+        return await self._parse(name for name in names if any(each in name for each in ids))
+
+    async def _parse(self, names: Iterable[str]) -> builtins.list[BackupObject]:
         return await run_in_thread(
             lambda: sorted(filter(None, (parse_name(name, self.url) for name in names)))
         )

@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import Keys
+from mosaik.primitives.ids import FAMILY_SIZE
 from mosaik.storage.backup.point import Moment
 
 #: The format of the names and of the runs.
@@ -13,32 +14,45 @@ CONTINUOUS_FORMAT: Final = 1
 _PLAIN: Final = "plain"
 _FORMAT: Final = re.compile(r"[0-9a-f]{16}-v([0-9]{1,5})-")
 _NAME: Final = re.compile(
-    rf"([0-9a-f]{{16}})-v{CONTINUOUS_FORMAT}-([0-9a-f]{{16}})-([0-9a-f]{{16}}|{_PLAIN})"
+    rf"([0-9a-f]{{16}})-v{CONTINUOUS_FORMAT}-([0-9a-f]{{16}})-([0-9a-f]{{16}})"
+    rf"-([0-9a-f]{{16}}|{_PLAIN})"
     r"-([0-9]{20})-([0-9]{20})-([0-9a-f]{8})-([0-9a-f]{8})-([0-9]{14})-([0-9]{14})\.(base|run)"
 )
 
 
-def group_prefix(group: bytes) -> str:
-    """Return the start of the names of all objects of the group with this id."""
-    return f"{group[:8].hex()}-"
-
-
 class Chain(NamedTuple):
-    """The first 16 hex digits of a group id and of a cluster id, and an encryption key's id or ``""``."""
+    """The objects that one cluster has shipped under one group id and one encryption key.
+
+    Attributes:
+        group: The first 16 hex digits of the group id.
+        family: Its last 16, which depend only on the group key and the machine.
+        cluster: The first 16 of the cluster id.
+        key: The id of the encryption key, or ``""``.
+    """
 
     group: str
+    family: str
     cluster: str
     key: str
 
     @classmethod
     def of(cls, group: bytes, cluster_id: bytes, keys: Keys) -> "Chain":
         """Return the chain to which a member with these encryption keys writes."""
-        return cls(group[:8].hex(), cluster_id[:8].hex(), keys[0].id if keys else "")
+        key = keys[0].id if keys else ""
+        return cls(group[:8].hex(), group[-FAMILY_SIZE:].hex(), cluster_id[:8].hex(), key)
+
+    def is_related(self, other: "Chain") -> bool:
+        """Return True if both are of one group, perhaps with a rebind between them.
+
+        A rebind changes the group id. It keeps the cluster id, and for new parameters also the family.
+        """
+        return self.family == other.family or self.cluster == other.cluster
 
     @property
     def prefix(self) -> str:
         """The start of the names of this chain's objects."""
-        return f"{self.group}-v{CONTINUOUS_FORMAT}-{self.cluster}-{self.key or _PLAIN}-"
+        ids = f"{self.family}-{self.cluster}-{self.key or _PLAIN}"
+        return f"{self.group}-v{CONTINUOUS_FORMAT}-{ids}-"
 
 
 class BackupObject(NamedTuple):
@@ -93,11 +107,12 @@ def parse_name(name: str, url: str = "") -> BackupObject | None:
         )
     if not (found := _NAME.fullmatch(name)):
         return None
-    group, cluster, key, after, last, previous, checksum, start_ms, end_ms, kind = found.groups()
+    *ids, key, after, last, previous, checksum, start_ms, end_ms, kind = found.groups()
+    group, family, cluster = ids
     if int(last) < int(after):
         return None
     return BackupObject(
-        Chain(group, cluster, "" if key == _PLAIN else key),
+        Chain(group, family, cluster, "" if key == _PLAIN else key),
         after=int(after),
         last=int(last),
         previous=int(previous, 16),

@@ -5,11 +5,12 @@ And it never ends before the point, as it would at a gap.
 """
 
 from collections.abc import Collection, Sequence
+from itertools import combinations
 
 from mosaik.errors import ConfigError, NotRetained
 from mosaik.storage.backup.continuous.coverage import Coverage, by_chain, path_from
 from mosaik.storage.backup.continuous.names import BackupObject
-from mosaik.storage.backup.point import Moment, Point, format_point
+from mosaik.storage.backup.point import Moment, Point, format_point, format_time
 
 
 def _matches(stored: str, prefix: str) -> bool:
@@ -34,7 +35,23 @@ def select_groups(objects: Sequence[BackupObject], prefixes: Sequence[str], url:
                 f"{url} holds {problem} with {prefix[:16]!r}; its groups: {', '.join(groups)}"
             )
         selected.update(matching)
+    chains = {each.chain for each in objects if each.chain.group in (selected or groups)}
+    for one, other in combinations(sorted(chains), 2):
+        if one.group != other.group and one.is_related(other):
+            parts = [
+                _describe_clusters([each for each in objects if each.chain.group == group])
+                for group in (one.group, other.group)
+            ]
+            raise ConfigError(
+                f"{url} holds one group under two ids, as after a rebind. Name each group to restore "
+                f"with --group, as in --group default for the configured one; {'; '.join(parts)}"
+            )
     return sorted(selected) or groups
+
+
+def list_clusters(objects: Sequence[BackupObject], group: str) -> list[str]:
+    """Return the clusters that have objects of the group with this hex id."""
+    return sorted({each.chain.cluster for each in objects if _matches(each.chain.group, group)})
 
 
 def select_cluster(
@@ -55,8 +72,12 @@ def select_cluster(
 
 
 def _describe_clusters(objects: Sequence[BackupObject]) -> str:
-    chains = by_chain(objects).items()
-    parts = [f"{chain.cluster} from {_describe_ranges([found])}" for chain, found in chains]
+    parts: list[str] = []
+    for chain, found in by_chain(objects).items():
+        # A restored copy inherits the range of its origin, but has not shipped for as long.
+        first = min(found.objects, key=lambda each: each.end_ms).end
+        since = f"shipped since {format_time(first.time)}"
+        parts.append(f"{chain.cluster} from {_describe_ranges([found])}, {since}")
     return f"the backup of group {objects[0].chain.group} holds {'; '.join(parts)}"
 
 
@@ -113,7 +134,7 @@ def _refusal(chains: Sequence[Coverage], point: Point | None, end: Moment) -> No
         problem = f"{format_point(point)} precedes the backup's oldest base"
     elif end.is_before(point):
         problem = f"{format_point(point)} is after the backup's end"
-        remedy += ", or name none for the newest state"
+        remedy += ", or name none for the newest state, as for a group that has been idle since"
     else:
         problem = f"{format_point(point)} is in a gap of the backup"
     return NotRetained(

@@ -163,6 +163,16 @@ async def test_deleted_run_is_shipped_again_while_the_log_has_it(members: Member
     assert await members.read() == [*range(1, last + 1)]
 
 
+async def test_emptied_bucket_gets_a_new_base_and_is_reported_as_a_gap(members: Members) -> None:
+    (group,) = await members.start()
+    await members.shipped(last := await add(group))
+    await snapshot_all([group], last)
+    await until(lambda: pruned(group))
+    members.objects.clear()
+    await until(lambda: problems(group) == {"backup_gap"})
+    await members.shipped(last)
+
+
 async def run_rolled_back_disk(members: Members, count: int) -> AnyGroup:
     """Restart a node on an earlier copy of its disk, and commit ``count`` other commands."""
     same: Any = {"node": await members.world.node(), "store": FakeStore()}
@@ -225,6 +235,8 @@ async def test_group_in_memory_begins_a_new_chain_and_names_the_old(members: Mem
     report = await group.purge(backups=True)
     assert names < {*members.objects}
     assert any(cluster[:10] in each for each in report.remains)
+    assert report.backup is not None
+    assert report.backup.has_other_chains
     assert (backup := (await group.inspect()).backup) is not None
     assert backup.other_clusters == (cluster[:16],)
 
@@ -266,7 +278,7 @@ async def test_each_key_has_its_chain_and_a_node_without_one_ships_nothing(tmp_p
     assert await visit(tmp_path / "node", bucket.as_uri(), new, old) == set()
     assert await visit(tmp_path / "plain", bucket.as_uri()) == {"backup_unencrypted"}
     files = [each for each in bucket.rglob("*") if each.is_file()]
-    assert {each.name.split("-")[3] for each in files} == {old.id, new.id}
+    assert {each.name.split("-")[4] for each in files} == {old.id, new.id}
     assert {each.read_bytes()[:4] for each in files} == {b"MSKE"}
 
 

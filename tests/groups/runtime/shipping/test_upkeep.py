@@ -7,6 +7,7 @@ import pytest
 from mosaik import ConfigError, Network
 from mosaik.config import BackupSection
 from mosaik.groups.runtime.shipping import schedule, status
+from mosaik.groups.runtime.shipping.gaps import Gaps
 from mosaik.groups.runtime.shipping.listing import Listing
 from mosaik.groups.runtime.shipping.schedule import LogFacts, Schedule, find_expired, is_base_due
 from mosaik.groups.runtime.shipping.shipper import Shipper
@@ -26,7 +27,7 @@ from tests.groups.runtime.shipping.members import (
 from tests.planting import edits
 from tests.waiting import leave_time, until
 
-CHAIN = Chain("a" * 16, "b" * 16, "")
+CHAIN = Chain("a" * 16, "f" * 16, "b" * 16, "")
 DAY_MS = 86_400_000
 DEFAULTS = Schedule.of(BackupSection())
 
@@ -298,3 +299,45 @@ async def test_purge_of_the_backups_is_refused_without_a_backup() -> None:
             await group.when().online()
             with pytest.raises(ConfigError, match=r"no \[backup\] url"):
                 await group.purge(backups=True)
+
+
+def test_another_cluster_is_a_problem_only_while_it_ships_beside_this_one() -> None:
+    def find(other_day: float, day: float) -> list[str]:
+        objects = [stored(0, 5, 1, is_base=True), stored(0, 9, other_day, cluster="c" * 16)]
+        return [*status.find_problems(Listing(CHAIN, objects), int(day * DAY_MS))]
+
+    assert find(2, 2) == ["backup_shared"]
+    assert find(2, 3) == find(1, 1) == []
+
+
+def test_expiry_spares_the_same_cluster_under_another_group_id() -> None:
+    objects = [stored(0, 9, 0, is_base=True, group="e" * 16), stored(10, 12, 3, is_base=True)]
+    assert expired(objects, 100, erase_index=10) == []
+
+
+@pytest.mark.parametrize(
+    ("remaining", "day", "erase_index", "gap"),
+    [
+        (HISTORY[2:], 5, 0, (1, 9)),
+        (HISTORY[2:], 9, 0, None),
+        (HISTORY[2:], 5, 8, None),
+        (HISTORY[:3] + HISTORY[4:], 6, 0, (13, 24)),
+    ],
+    ids=["oldest deleted", "expired", "purged", "old run deleted"],
+)
+def test_objects_that_vanish_before_their_time_are_a_gap_for_a_day(
+    remaining: list[BackupObject], day: int, erase_index: int, gap: tuple[int, int] | None
+) -> None:
+    gaps, log = Gaps(), LogFacts(day * DAY_MS, 40, erase_index=erase_index)
+    gaps.update(Listing(CHAIN, HISTORY), DEFAULTS, log)
+    gaps.update(Listing(CHAIN, remaining), DEFAULTS, log)
+    assert gaps.latest(log.now_ms) == gap
+    later = log._replace(now_ms=log.now_ms + DAY_MS)
+    gaps.update(Listing(CHAIN, remaining), DEFAULTS, later)
+    assert gaps.latest(later.now_ms) is None
+
+
+def test_new_leader_reads_back_a_recent_base() -> None:
+    upkeep = Upkeep(DEFAULTS)
+    upkeep.on_elected(Listing(CHAIN, HISTORY[:5]), 4 * DAY_MS)
+    assert upkeep.unread == {HISTORY[4]}
