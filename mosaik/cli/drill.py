@@ -15,23 +15,24 @@ import asyncio
 import logging
 import time
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 import click
 from msgspec.structs import replace
 
+from mosaik.admin.fetch import fetch_clusters, is_url
 from mosaik.admin.restore import restore_store
 from mosaik.admin.restore_plan import plan_restore
 from mosaik.cli.config import load_config, load_group, run_setup
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import cluster_option, config_option, encryption_option, json_option
-from mosaik.cli.output import print_admin_warnings, print_json, progress_bar
+from mosaik.cli.output import print_admin_warnings, print_json, print_warning, progress_bar
 from mosaik.config import Config, NetworkSection, SnapshotsSection, StorageSection
-from mosaik.errors import ConfigError, GroupError
+from mosaik.errors import ConfigError, GroupError, MosaikError
 from mosaik.groups import Group
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import StateMachine
@@ -74,6 +75,7 @@ def drill(
 
     The default is the continuous backup at [backup] url. For each configured group, the command prints
     the point that it has reached and the time that this took. It exits with status 1 if a group fails.
+    If a group has had several clusters, it proves each of them, unless you name a cluster or a point.
 
     It is safe on a production host. It only reads the backup, opens no port and no configured store, and
     runs no timer, task or migration. TMPDIR needs room for the restored data.
@@ -90,27 +92,69 @@ def drill(
     run_setup(config)
     results: list[dict[str, object]] = []
     for name in names:
-        started = time.monotonic()
-        with TemporaryDirectory(prefix="mosaik-drill-") as directory, _without_node_logs():
-            isolated = _isolate(config.for_group(name), Path(directory), machine)
-            identity, instance = _load(isolated, config.for_group(name).group.machine, machine)
-            cluster, reached = _restore(source, isolated, identity, point, clusters)
-            asyncio.run(_start(isolated, identity, instance))
-        seconds = time.monotonic() - started
-        results.append(
-            {
-                "name": name,
-                "group": identity.group_id.hex(),
-                "cluster_id": cluster.hex(),
-                "index": reached.index,
-                "time": format_time(reached.time),
-                "seconds": round(seconds, 3),
-            }
-        )
-        if not as_json:
-            click.echo(f"group {name}: restored {reached} and started, in {seconds:.1f} s")
+        own = config.for_group(name)
+        found = [] if clusters or point is not None else _find_clusters(source, own, machine)
+        # To prove only one would mean to choose, and the latest may be somebody's copy.
+        for cluster in found if len(found) > 1 else [""]:
+            started = time.monotonic()
+            with _naming_cluster(cluster) if cluster else nullcontext():
+                proof = _prove(source, own, machine, point, (cluster,) if cluster else clusters)
+            seconds = time.monotonic() - started
+            results.append(
+                {
+                    "name": name,
+                    "group": proof.group.hex(),
+                    "cluster_id": proof.cluster_id.hex(),
+                    "index": proof.reached.index,
+                    "time": format_time(proof.reached.time),
+                    "seconds": round(seconds, 3),
+                }
+            )
+            if not as_json:
+                label = f"group {name}, cluster {cluster}" if cluster else f"group {name}"
+                click.echo(f"{label}: restored {proof.reached} and started, in {seconds:.1f} s")
     if as_json:
         print_json({"groups": results})
+
+
+class _Proof(NamedTuple):
+    group: bytes
+    cluster_id: bytes
+    reached: Moment
+
+
+def _find_clusters(source: str, config: Config, machine: str | None) -> list[str]:
+    """Return the clusters of the configured group in a continuous backup."""
+    if not is_url(source):
+        return []
+    with TemporaryDirectory(prefix="mosaik-drill-") as directory:
+        isolated = _isolate(config, Path(directory), machine)
+        identity, _ = _load(isolated, config.group.machine, machine)
+    return fetch_clusters(source, identity.group_id)
+
+
+@contextmanager
+def _naming_cluster(cluster: str) -> Generator[None]:
+    try:
+        yield
+    except MosaikError:
+        print_warning(
+            f"the drill of cluster {cluster} has failed. If you no longer need that cluster, delete "
+            "the objects that have its id in their names. --cluster drills only one"
+        )
+        raise
+
+
+def _prove(
+    source: str, config: Config, machine: str | None, point: Point | None, clusters: tuple[str, ...]
+) -> _Proof:
+    """Restore one cluster of the configured group, and start it."""
+    with TemporaryDirectory(prefix="mosaik-drill-") as directory, _without_node_logs():
+        isolated = _isolate(config, Path(directory), machine)
+        identity, instance = _load(isolated, config.group.machine, machine)
+        cluster_id, reached = _restore(source, isolated, identity, point, clusters)
+        asyncio.run(_start(isolated, identity, instance))
+    return _Proof(identity.group_id, cluster_id, reached)
 
 
 def _isolate(config: Config, directory: Path, machine: str | None) -> Config:

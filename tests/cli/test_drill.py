@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shutil
 import socket
 import tempfile
 from datetime import UTC, datetime, timedelta
@@ -227,3 +228,25 @@ def test_state_machine_of_the_application_runs_only_if_it_is_named(
         assert main(["drill", "--machine", f"{__name__}:{machine}"]) == 1
     assert main(["drill", "--machine", f"{__name__}:{safe}"]) == 0
     assert "production" not in effects
+
+
+@pytest.mark.slow
+def test_drill_proves_each_cluster_and_names_the_one_that_fails(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    index = run_production("Counter", Counter.Increment(1))
+    old = next(Path("bucket").glob("*.base"))
+    shutil.rmtree("node")
+    assert (
+        main(["log", "restore", Path("bucket").absolute().as_uri(), "--new-cluster", "--yes"]) == 0
+    )
+    assert "remove [backup]" in capsys.readouterr().err
+    Path("app.backup").unlink()
+    run_production("Counter", Counter.Increment(1))
+    assert main(["drill", "--json"]) == 0
+    assert len({it["cluster_id"] for it in json.loads(capsys.readouterr().out)["groups"]}) == 2
+    assert main(["drill", "--until", str(index)]) == 1
+    assert "shipped since" in capsys.readouterr().err
+    old.write_bytes(b"rot")
+    assert main(["drill"]) == 1
+    assert f"cluster {old.name.split('-')[3]} has failed" in capsys.readouterr().err
