@@ -27,8 +27,8 @@ from mosaik.schema.compare import Kind, compare
 from mosaik.schema.history import History
 from mosaik.schema.model import Schema
 
-#: The constraints within the text of an argument. mosaik 0.12 has ignored those of Pydantic.
-_CONSTRAINTS: Final = re.compile(r"\{.*?\}(?= \| |, |\Z)")
+#: The JSON object of constraints in the text of an argument. mosaik 0.12 has ignored those of Pydantic.
+_CONSTRAINTS: Final = re.compile(r'\{(?:[^"}]|"(?:[^"\\]|\\.)*")*\}')
 
 
 def describe_unchanged(

@@ -12,7 +12,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 import mosaik
-from mosaik.admin.convert import choice, old_formats, rows, run, times
+from mosaik.admin.convert import choice, description, old_formats, rows, run, times
 from mosaik.admin.convert.choice import LogCopy
 from mosaik.admin.convert.log import LogConverter
 from mosaik.admin.convert.old_formats import Inconvertible, LogPieces, OldBackup
@@ -148,6 +148,11 @@ class WithVersion(Kiosk, version=2):
 def test_other_code_than_was_recorded_is_refused(machine: Callable[[], object]) -> None:
     with pytest.raises(StorageMismatch, match="is not the code that the group has recorded"):
         convert("kiosk", machines=[machine()])
+
+
+def test_ignored_constraint_may_have_any_pattern() -> None:
+    text = r'null | str{"max_length":9,"pattern":"a{1,3}, \"b{2} | c"}, at position 1'
+    assert description._CONSTRAINTS.sub("", text) == "null | str, at position 1"
 
 
 def test_upgrade_after_the_snapshot_is_refused_with_the_earlier_code_too() -> None:
