@@ -4,6 +4,7 @@ import reprlib
 from collections.abc import Iterator
 from typing import Any
 
+from mosaik.encoding.computed_defaults import find_computation
 from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import RecordField, fields_of, private_fields_of
 from mosaik.errors import Rejected
@@ -31,6 +32,8 @@ def default_flaw(definition: Definition, tag: str, name: str) -> str:
         return "it has no default"
     if not _is_fixed(field):
         return "its default may vary"
+    if computation := find_computation(cls, field.name):
+        return f"its default may vary, because each process computes `{computation:.100}` at import"
     classes = definition.state.classes_for(None)
     if cls not in definition.state.tags:
         classes.declare(definition.tags)

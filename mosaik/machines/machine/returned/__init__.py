@@ -11,7 +11,7 @@ its fields. Two rules keep an edit from changing one:
 
 A field is *pending* from the first member that has it until the record that puts it in force. No default is
 recorded yet, and a rollout must not stop the calls of new members. So the reader takes its own default, which
-is a constant and is the one that will be recorded.
+is a constant. It is the one that will be recorded, unless the release is corrected before that.
 
 A field that is *retired* is no longer written. Its header says so, and later the history does, so
 older code never takes it for a field that the writer did not have yet. Until the retirement is in
