@@ -337,17 +337,15 @@ async def test_query_waits_while_a_large_index_is_built_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     failed: list[object] = []
-    on_query_failed, start = Deferrals.on_query_failed, planning.start_sweeps
+    on_query_failed = Deferrals.on_query_failed
 
     def note(deferrals: Deferrals, query: object, error: BaseException) -> None:
         failed.append(query)
         on_query_failed(deferrals, query, error)
 
     monkeypatch.setattr(Deferrals, "on_query_failed", note)
-    monkeypatch.setattr(planning, "needs_slices", lambda *_: True)
-    monkeypatch.setattr(
-        planning, "start_sweeps", lambda rows, sweeps, now: start(rows, sweeps, now + 1000)
-    )
+    edits(planning.index_sweeps, "needs_slices(rows, source)", "True").plant(monkeypatch)
+    edits(planning.start_sweeps, "now_ms + 1,", "now_ms + 1000,").plant(monkeypatch)
     convert_and_restore("lmdb", "rocksdb")
     async with restored_node(are_timers_due=False) as network:
         shop = await join(network, "shop", Shop(), THREE)
