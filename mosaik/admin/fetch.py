@@ -58,6 +58,7 @@ from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader,
 from mosaik.storage.backup.point import Point
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.store.state import log_id_of
+from mosaik.storage.url import is_memory_url
 
 _PARALLEL_DOWNLOADS: Final = 8
 
@@ -67,7 +68,7 @@ class Selection(NamedTuple):
 
     Attributes:
         point: The state that the files must hold. By default it is the newest.
-        groups: Prefixes of the groups' hex ids. Without any, all groups are fetched.
+        groups: Prefixes of the groups' hex ids. Without any, all durable groups are fetched.
         clusters: Prefixes of hex cluster ids, for the groups that have had several clusters.
         is_single: Refuse to fetch several groups.
         to_end: Also fetch what follows the point, since a restore keeps the revocations there.
@@ -104,6 +105,8 @@ def fetch_backups(
         try:
             objects = await bucket.list()
             groups = select_groups(objects, selection.groups, bucket.url)
+            if len(groups) > 1 and not selection.groups:
+                groups = await _without_groups_in_memory(bucket, objects, groups)
             if len(groups) > 1 and selection.is_single:
                 raise ConfigError(
                     f"{bucket.url} holds several groups: {', '.join(groups)}; select one with "
@@ -133,6 +136,32 @@ def fetch_clusters(url: str, group: bytes) -> list[str]:
             await bucket.close()
 
     return run_blocking(fetch)
+
+
+async def _without_groups_in_memory(
+    bucket: Bucket, objects: Sequence[BackupObject], groups: list[str]
+) -> list[str]:
+    """Return the durable groups, if there are any. A node refuses to run a restored log in memory."""
+    durable: list[str] = []
+    for group in groups:
+        bases = [each for each in objects if each.is_base and each.chain.group == group]
+        if not await _are_from_memory(bucket, bases):
+            durable.append(group)
+    for group in sorted({*groups} - {*durable}) if durable else ():
+        warn(f"group {group} was kept in memory, and is left out unless you name it with --group")
+    return durable or groups
+
+
+async def _are_from_memory(bucket: Bucket, bases: Sequence[BackupObject]) -> bool:
+    """Return True if there are bases, and each is known to be of a log in memory."""
+    for base in bases:
+        head = None
+        with suppress(CorruptEntry, SnapshotUnavailable, StorageMismatch):
+            async with aclosing(bucket.read(base)) as contents:
+                head = await anext(contents)
+        if not isinstance(head, BackupHeader) or not is_memory_url(head.url):
+            return False
+    return bool(bases)
 
 
 def _warn_if_rebound(own: Sequence[BackupObject], objects: Sequence[BackupObject]) -> None:

@@ -125,3 +125,23 @@ def test_restore_to_a_time_names_the_idle_group_and_a_remedy_that_works(
     assert restore(url, "--group", "default", "--until", point) == 0
     assert restore(url, "--group", idle) == 0
     assert (increment(), increment("idle")) == (2, 2)
+
+
+def test_restore_of_all_groups_leaves_out_a_group_in_memory(
+    url: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    key = GroupKey.generate()
+
+    async def use_cache() -> int:
+        async with Network.from_config("mosaik.toml") as network:
+            builder = network.groups().with_key(key).with_state_machine(Counter())
+            async with builder.with_log_storage("memory").join() as group:
+                await group.when().online()
+                return int((await group.execute(Counter.Increment(1))).result)
+
+    increment()
+    assert [asyncio.run(use_cache()) for _ in range(2)] == [1, 1]
+    shutil.rmtree("node")
+    assert restore(url, "--all-groups") == 0
+    assert "was kept in memory" in capsys.readouterr().err
+    assert (increment(), asyncio.run(use_cache())) == (2, 1)

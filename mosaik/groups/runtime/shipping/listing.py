@@ -34,8 +34,13 @@ class Listing:
         self.foreign: Final = [it for name, it in chains.items() if not self._is_ours(name)]
         self.other_groups: Final = sorted({name.group for name in chains} - {chain.group})
         self.other_clusters: Final = sorted({name.cluster for name in chains} - {chain.cluster})
-        self.lacks_key: Final = not chain.key and any(name.key for name in chains)
-        """True if this member would put plain objects beside encrypted ones."""
+        self.lacks_key: Final = not chain.key and any(
+            name.key and (self._is_ours(name) or not self.own.bases) for name in chains
+        )
+        """True if this member would put plain objects beside encrypted ones.
+
+        An encrypted copy of the cluster does not stop a plain chain that has begun.
+        """
 
     @property
     def recovery_index(self) -> int:

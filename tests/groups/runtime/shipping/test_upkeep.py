@@ -341,3 +341,10 @@ def test_new_leader_reads_back_a_recent_base() -> None:
     upkeep = Upkeep(DEFAULTS)
     upkeep.on_elected(Listing(CHAIN, HISTORY[:5]), 4 * DAY_MS)
     assert upkeep.unread == {HISTORY[4]}
+
+
+def test_encrypted_copy_does_not_stop_a_plain_chain_that_has_begun() -> None:
+    copy = stored(0, 9, 1, is_base=True, cluster="c" * 16, key="e")
+    assert not Listing(CHAIN, [*HISTORY, copy]).lacks_key
+    assert Listing(CHAIN, [copy]).lacks_key
+    assert Listing(CHAIN, [*HISTORY, stored(0, 9, 1, is_base=True, key="e")]).lacks_key
