@@ -124,18 +124,20 @@ class CommandQueue:
         self._held = self._held_bytes = 0
         self._next_token = 1
 
-    def admit(self, request: Request) -> bool:
+    def admit(self, request: Request, outside: int = 0, outside_size: int = 0) -> bool:
         """Return True if a new request may be queued. Otherwise reject it, or raise `Offline`.
 
         It raises if the queue is full, because a failed future would not stop a caller that never awaits.
+        The commands that wait ``outside`` the queue count too, with their size in bytes.
         """
         count, request.counters = len(request.payloads), self._counters
         if request.is_urgent:
             return True
-        if self.count >= MAX_QUEUED_COMMANDS or self.size >= MAX_QUEUED_BYTES:
+        waiting, size = self.count + outside, self.size + outside_size
+        if waiting >= MAX_QUEUED_COMMANDS or size >= MAX_QUEUED_BYTES:
             self._counters.proposals_rejected += count
             raise Offline(
-                f"not applied: {self.count} commands of {self.size} bytes are already "
+                f"not applied: {waiting} commands of {size} bytes are already "
                 "waiting on this node. Await earlier calls before making more. Retrying is safe",
                 request.commands,
             )

@@ -14,6 +14,9 @@ them into the log. Cached results are needed only for commands that a snapshot h
 An execution is *in doubt* once an attempt has ended that may be in a log. At its deadline, or when its
 session has ended, it then fails with `OutcomeUnknown`. Any other fails with `Offline`, or moves to a new
 session.
+
+Each attempt of a *deferred* command is logged, and may be repeated for as long as a member restarts. So only
+that command is repeated. Those behind it are *held* outside the queue until a command has an outcome.
 """
 
 import asyncio
@@ -95,6 +98,9 @@ class OwnSession:
         self.has_failed = False
         #: Why the last attempt failed, unless a command has been applied since.
         self._reason = ""
+        self._is_deferred = False
+        #: The number and the bytes of the held commands, which count against the limits of the queue.
+        self.held = self.held_size = 0
 
     def submit(self, request: Request, key: bytes, timeout: float) -> None:
         """Start an execution. ``key`` is the `SessionHeader.key` of its only command, or empty."""
@@ -103,7 +109,23 @@ class OwnSession:
         execution = _Execution(request, key, timeout, self._clock())
         self.executions.append(execution)
         self.due = min(self.due, execution.deadline)
-        self._attempt(execution)
+        if self._is_deferred:
+            self._hold(request)
+            self._wake()  # for its deadline
+        else:
+            self._attempt(execution)
+
+    def release(self) -> None:
+        """Let the next `retry` queue the held commands too."""
+        if self._is_deferred:
+            self._is_deferred, self.has_failed = False, bool(self.executions)
+            self.held = self.held_size = 0
+            self._wake()
+
+    def _hold(self, request: Request) -> None:
+        request.is_open = False
+        self.held += len(request.payloads) - request.settled
+        self.held_size += request.size
 
     def on_feed(self) -> None:
         """Note that a command without a session is queued next. The table cannot keep it in order."""
@@ -132,9 +154,14 @@ class OwnSession:
     def retry(self) -> None:
         """Queue all executions again. Call it after a failure, before anything else is queued or sent."""
         self.has_failed = False
+        self.held = self.held_size = 0
         for execution in self.executions:
             self._withdraw(execution)
-            if not execution.request.is_settled:
+            if execution.request.is_settled:
+                continue
+            if self._is_deferred and execution is not self.executions[0]:
+                self._hold(execution.request)
+            else:
                 self._attempt(execution)
 
     def give_up_all(self, reason: str) -> None:
@@ -146,11 +173,14 @@ class OwnSession:
             execution = self.executions.popleft()
             self._withdraw(execution)
             execution.request.fail(error)
+        self.release()
 
     def _attempt(self, execution: _Execution) -> None:
         request, done = execution.request, execution.request.settled
         # The first attempt shares the lists, so a command that joins it also joins the execution.
         payloads = request.payloads[done:] if done else request.payloads
+        if self._is_deferred and execution.sequence:
+            payloads = payloads[:1]
         report = partial(self._on_outcomes, execution, done)
         attempt = Request(request.commands, payloads, request.futures, report, is_whole=True)
         attempt.wrap, attempt.validate = partial(self._wrap, execution, done), request.validate
@@ -181,6 +211,8 @@ class OwnSession:
 
     def _on_applied(self, sequence: int, index: int, results: Sequence[Any]) -> None:
         self._reason = ""
+        if self._is_deferred:
+            self.release()
         while self.executions and (first := self.executions[0]).sequence:
             request = first.request
             at = first.sequence + request.settled - sequence
@@ -210,6 +242,7 @@ class OwnSession:
             if isinstance(outcome, Skipped | Deferred):
                 self._on_skipped(execution, outcome)
                 break
+            self.release()
             if not isinstance(outcome, CachedResult):
                 request.on_applied(index, [outcome])
             elif isinstance(outcome.result, KeysFull):
@@ -225,7 +258,7 @@ class OwnSession:
         has_ended = outcome is Skipped.NO_SESSION
         reason = "this node's session has expired" if has_ended else "an earlier command failed"
         if isinstance(outcome, Deferred):
-            reason = str(outcome)
+            reason, self._is_deferred = str(outcome), True
         self._on_failure(skipped, reason, is_unknown=False)
         if has_ended:
             self._forget_id()
@@ -266,3 +299,8 @@ class OwnSession:
         executions = self.executions
         while executions and executions[0].request.is_settled:
             self._withdraw(executions.popleft())
+        if self._is_deferred and not executions:
+            self.release()
+        elif self._is_deferred and executions[0].attempt is None:
+            self.has_failed = True  # The first of the held commands takes its place.
+            self._wake()

@@ -7,8 +7,8 @@ leader's code cannot read. It is *deferred* if that is about to end without an o
 with better code can lead, or because the group records the new schema once every member has it.
 
 A deferred command is logged without effects, and uses up neither its sequence number nor its key. Its sender
-repeats it until its timeout, as it does after a change of leader. The session table keeps that sender's later
-commands behind it, and other senders do not wait. A command without a session has no sender that would repeat
+repeats it until its timeout, as it does after a change of leader. That sender holds its later commands back
+meanwhile, and other senders do not wait. A command without a session has no sender that would repeat
 it, so it cannot be deferred.
 
 A query that has begun to read an index which is not built is deferred too, by the member that runs it. That
