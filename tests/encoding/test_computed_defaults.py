@@ -16,6 +16,7 @@ from mosaik.encoding.computed_defaults import find_computation
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.replication import default_edits
 from mosaik.testing import MachineHarness
+from tests.planting import edits
 
 LIMIT = 5
 UserId = NewType("UserId", int)
@@ -70,25 +71,32 @@ class Stamped:
     created: int = int(time.time())
 
 
-def _shop(order: Any, *, is_stored: bool) -> Any:
-    row: Any = order if is_stored else str
-
-    class Shop(Machine, name="shop"):
-        orders: dict[int, row] = {}
-
-        @command
-        def place(self, item: str) -> order:
-            return order(item)
-
-    return Shop
+class Storing(Machine, name="shop"):
+    orders: dict[int, Order] = {}
 
 
-@pytest.mark.parametrize("is_stored", [True, False])
+class StoringStamped(Machine, name="shop"):
+    orders: dict[int, Stamped] = {}
+
+
+class Returning(Machine, name="shop"):
+    @command
+    def place(self, item: str) -> Order:
+        return Order(item)
+
+
+class ReturningStamped(Machine, name="shop"):
+    @command
+    def place(self, item: str) -> Stamped:
+        return Stamped(item)
+
+
+@pytest.mark.parametrize(("old", "new"), [(Storing, StoringStamped), (Returning, ReturningStamped)])
 def test_new_field_with_a_computed_default_is_refused(
-    is_stored: bool, monkeypatch: pytest.MonkeyPatch
+    old: Any, new: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness: Any = MachineHarness(_shop(Order, is_stored=is_stored))
+    harness: Any = MachineHarness(old)
     with pytest.raises(ConfigError, match=r"created was added.* computes `time\.time\(\)`"):
-        harness.restart(_shop(Stamped, is_stored=is_stored))
-    monkeypatch.setattr(default_edits, "find_computation", lambda cls, name: "")
-    harness.restart(_shop(Stamped, is_stored=is_stored))  # Nothing else refuses it.
+        harness.restart(new)
+    edits(default_edits.default_flaw, "find_computation(cls, field.name)", "''").plant(monkeypatch)
+    harness.restart(new)  # Nothing else refuses it.
