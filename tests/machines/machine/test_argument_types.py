@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from enum import Enum
 from itertools import count
 from math import nan
 from pathlib import Path
@@ -211,3 +212,22 @@ def test_field_as_the_default_of_an_argument_is_refused_with_the_line_to_write()
         class Till(Machine, name="till"):  # pyright: ignore[reportUnusedClass]
             @command
             def pay(self, cents: int = Field(gt=0)) -> None: ...
+
+
+class Speed(Enum):
+    SLOW = 1
+
+
+class Priority(Enum):
+    HIGH = 1
+
+
+def test_member_of_another_enum_is_refused_and_not_converted_by_its_value() -> None:
+    class Post(Machine, name="post"):
+        @command
+        def send(self, priority: Priority) -> str:
+            return priority.name
+
+    wrong: Any = Speed.SLOW
+    with pytest.raises(CodecError, match=r"Speed\.SLOW would arrive as Priority\.HIGH"):
+        MachineHarness(Post).execute(Post.send(wrong))
