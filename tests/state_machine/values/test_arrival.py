@@ -4,7 +4,7 @@
 # pyright: reportInvalidTypeForm=false, reportUnknownArgumentType=false, reportUnknownMemberType=false
 # pyright: reportUnknownParameterType=false, reportUnknownVariableType=false
 
-from collections import deque
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -240,8 +240,8 @@ def test_datetime_in_any_is_refused_unless_it_is_in_utc() -> None:
 
 
 def test_refusal_names_the_field_at_fault_and_not_a_json_value_beside_it() -> None:
-    with pytest.raises(ConfigError, match=r"at \[1\]: collections\.deque cannot be encoded"):
-        store_of(tuple[Hook, deque[int]])
+    with pytest.raises(ConfigError, match=r"at \[1\]: collections\.defaultdict cannot be encoded"):
+        store_of(tuple[Hook, defaultdict[str, int]])
 
 
 def test_extra_field_that_would_change_is_refused() -> None:
