@@ -23,7 +23,8 @@ from mosaik.admin.restore import warn_if_unencrypted
 from mosaik.admin.snapshots import run_blocking
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageMismatch
-from mosaik.machines import Machine
+from mosaik.groups.runtime.machine.apply import AnyMachine
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import EntryKind
@@ -54,8 +55,8 @@ class Conversion(NamedTuple):
 class _Definitions:
     """The definitions of the application's machines. A group of another kind needs no import of those."""
 
-    def __init__(self, machines: Iterable[object]) -> None:
-        self._waiting = (each for each in machines if isinstance(each, Machine))
+    def __init__(self, machines: Iterable[AnyMachine]) -> None:
+        self._waiting = iter(machines)
         self._known: dict[bytes, Definition] = {}
 
     def find(self, signature: bytes) -> Definition:
@@ -65,7 +66,8 @@ class _Definitions:
                     "its Machine is needed for the new description, and none that was given has its "
                     "name and settings. Pass the member's --config, or --machine MODULE:CLASS"
                 )
-            self._known.setdefault(bytes(machine.signature()), machine._mosaik_runner.definition)  # pyright: ignore[reportPrivateUsage]
+            if (runner := runner_of(machine)) is not None:
+                self._known.setdefault(bytes(machine.signature()), runner.definition)
         return self._known[signature]
 
 
@@ -74,7 +76,7 @@ def convert_backups(
     target: str | Path,
     prefixes: Sequence[str] = (),
     progress: ProgressTracker = no_progress,
-    machines: Iterable[object] = (),
+    machines: Iterable[AnyMachine] = (),
 ) -> Conversion:
     """Write one backup with the newest log of each group in some backups of mosaik 0.12.0. Blocks.
 

@@ -19,6 +19,7 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.encoding.digest import short
+from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.backup.point import format_time
 
@@ -82,7 +83,7 @@ def convert(
     print_result(_as_json(result), _lines(result), as_json=as_json)
 
 
-def _load(names: tuple[str, ...]) -> Iterator[object]:
+def _load(names: tuple[str, ...]) -> Iterator[AnyMachine]:
     config = offline_config()
     configured = (config.for_group(each).group.machine for each in config.group_names)
     search_working_directory()

@@ -41,7 +41,7 @@ def encryption_key() -> EncryptionKey:
     return EncryptionKey.from_file("encryption.key")
 
 
-def convert(*names: str, machines: Iterable[object] = ()) -> Conversion:
+def convert(*names: str, machines: Iterable[StateMachine[Any, Any, Any]] = ()) -> Conversion:
     paths = [Path(f"{name}.backup") for name in names]
     with using_keys((encryption_key(),)):
         return convert_backups(paths, OUTPUT, machines=machines or (Shop(), Diary(), Kiosk()))

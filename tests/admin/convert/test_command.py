@@ -145,7 +145,7 @@ class WithVersion(Kiosk, version=2):
 @pytest.mark.parametrize(
     "machine", [FirstKiosk, SecondKiosk, WithAttribute, WithCommand, WithOtherArgument, WithVersion]
 )
-def test_other_code_than_was_recorded_is_refused(machine: Callable[[], object]) -> None:
+def test_other_code_than_was_recorded_is_refused(machine: Callable[[], Any]) -> None:
     with pytest.raises(StorageMismatch, match="is not the code that the group has recorded"):
         convert("kiosk", machines=[machine()])
 

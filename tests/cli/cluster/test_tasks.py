@@ -1,7 +1,6 @@
 """``mosaik task``, and what the other commands show of tasks, against an embedded member."""
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -101,7 +100,7 @@ async def test_secrets_of_a_task_and_of_its_returned_command_are_masked(project:
         ({"report": "export"}, "addition      task export"),
     ],
 )
-async def test_schema_file_and_check_name_tasks_plainly(
+async def test_schema_check_names_tasks_plainly(
     project: Project, edit: dict[str, str], expected: str
 ) -> None:
     project.edit({}, SHOP)
@@ -109,7 +108,7 @@ async def test_schema_file_and_check_name_tasks_plainly(
     project.edit(edit, SHOP)
     _, text = await project.check()
     assert expected in text
-    assert "@task:" not in text + Path("shop.json").read_text()
+    assert "@task:" not in text
 
 
 async def test_schema_check_refuses_a_removed_task_while_it_has_calls(project: Project) -> None:

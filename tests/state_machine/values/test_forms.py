@@ -231,7 +231,7 @@ def test_client_drops_an_attribute_for_which_its_class_has_no_room() -> None:
 
 def test_schema_says_which_kinds_of_class_have_room() -> None:
     for kind, cls in FROZEN.items():
-        schema = describe(DeclaredState({"it": Attribute("it", cls | None, None)}), 1)
+        schema = describe(DeclaredState({"it": Attribute("it", cls | None, None)}), 1).schema
         assert schema.classes["User"].has_room == (kind in ROOMY)
 
 

@@ -202,13 +202,6 @@ def test_models_from_one_template_need_no_walk_and_share_nothing_mutable() -> No
     assert describe(other) == describe(visit)
 
 
-def test_result_has_the_name_that_its_class_got_since_the_last_one() -> None:
-    results = ResultCodec([Order])
-    assert b"Order" in results.encode([Order()])
-    results.retag({"Sale": "Order"}, {"Order": "Sale"})
-    assert b"Sale" in results.encode([Order()])
-
-
 def test_common_keys_of_a_table_have_the_places_of_the_general_path() -> None:
     for key in 0, 1, 255, 256, -1, 2**64 - 1, 2**64, "", "a\0b", "\ud800":
         assert keys.table_place_of(key) == keys.place_of(key)

@@ -23,7 +23,7 @@ def test_only_a_long_slice_is_followed_by_a_pause(seconds: float, steps: int) ->
         patch("asyncio.get_running_loop", return_value=Mock(time=lambda: seconds)),
         patch(f"{MachineLeader.__module__}.Evaluator", return_value=evaluator),
     ):
-        leader = MachineLeader(port, Mock(), Mock(), Mock(is_readable=False), Mock())
+        leader = MachineLeader(port, Mock(), Mock(), Mock(is_readable=False), Mock(), Mock())
     for now in 0, seconds:
         leader.evaluate(port.core, now, 0)
     leader.schedule_work()
