@@ -153,6 +153,8 @@ def _count_clients(running: RunningGroup, before: float) -> dict[str, int]:
 
 def describe_to_peer(running: RunningGroup) -> StatusReply:
     """Return this node's reply to a peer's request for its status."""
+    # The leader may hand over after this reply, so it must know the fit at the index that the reply gives.
+    running.host.fitness.announce()
     view = _current_view(running)
     matches = list(running.match_indices().items())
     return StatusReply(

@@ -179,6 +179,23 @@ async def test_leader_that_stops_hands_over_to_the_best_code(nodes: Nodes) -> No
     assert (old.group.is_leader, term(old)) == (True, before + 1)
 
 
+async def test_member_that_has_not_announced_its_fit_is_not_given_the_lead(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, follower, last = await only_new_code_runs(nodes, auto_upgrade=False)
+    before, poll = term(leader), Fitness.poll
+    running = [each.group._running.host.fitness for each in (leader, follower)]
+
+    def poll_only_the_running(fitness: Fitness) -> None:
+        if fitness in running:
+            poll(fitness)
+
+    monkeypatch.setattr(Fitness, "poll", poll_only_the_running)
+    await last.start(NEW()).when().online()
+    await asyncio.sleep(2)
+    assert term(leader) == before
+
+
 async def only_the_leader_has_old_code(nodes: Nodes) -> tuple[Node, Node]:
     """Return the leader and a follower."""
     await nodes.form(OLD(), OLD(), OLD())

@@ -75,17 +75,21 @@ class Fitness:
         return [bond for voter in voters if (bond := self._port.bonds.get(voter.peer)) is not None]
 
     def poll(self) -> None:
-        """Follow the applied state, tell the peers of a change, and have a better one lead."""
-        port = self._port
+        """Do `announce`, and have a peer with better code lead."""
+        self.announce()
+        view = self._port.view
+        if view is not None and view.is_leader and self.better_voters():
+            self._port.on_outranked()
+
+    def announce(self) -> None:
+        """Judge the code by the applied state, and tell the peers of a change."""
         self._follow_state()
         is_unchecked = self._search is not None and self._searched is None
         announced = Fit.UNREADABLE if is_unchecked else self.own
-        for bond in port.bonds:
+        for bond in self._port.bonds:
             if bond.announced_fit is not announced:
                 bond.announced_fit = announced
                 bond.send(CodeFit(announced))
-        if port.view is not None and port.view.is_leader and self.better_voters():
-            port.on_outranked()
 
     def on_read_failed(self, misfit: str) -> None:
         """Note a value that a command has met before the search did."""
