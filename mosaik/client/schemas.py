@@ -98,18 +98,20 @@ def _refused_calls(
     if ours == theirs:
         return {}
     changes = compare(commands.machine, theirs.without_retired(), ours, contents.history, version)
-    if refusals := _refusals(changes, version, lambda path: commands.default_flaw(version, path)):
-        reverse = compare(
-            commands.machine, ours.without_retired(), theirs, contents.history, version
+    reverse = compare(commands.machine, ours.without_retired(), theirs, contents.history, version)
+    refusals = _refusals(changes, version, lambda path: commands.default_flaw(version, path))
+    if refusals and _refusals(
+        reverse, version, lambda path: "" if path in declared.optional else "required"
+    ):
+        raise GroupMismatch(
+            f"the commands of {commands.machine} differ by more than additions from those at "
+            f"{address}: {'; '.join(refusals[:_MAX_LISTED]):.1000}. Give the client the members' "
+            "code. `mosaik schema check` says what a change needs"
         )
-        if _refusals(
-            reverse, version, lambda path: "" if path in declared.optional else "required"
-        ):
-            raise GroupMismatch(
-                f"the commands of {commands.machine} differ by more than additions from those at "
-                f"{address}: {'; '.join(refusals[:_MAX_LISTED]):.1000}. Give the client the members' "
-                "code. `mosaik schema check` says what a change needs"
-            )
+    # A reader also undoes a conversion, such as that of `str` to a `StrEnum`.
+    converted = {each.subject for each in reverse if each.kind is Kind.CONVERTED}
+    converted -= {each.subject for each in reverse if each.kind in _MISREAD}
+    changes = [each for each in changes if each.subject not in converted]
     in_force = Schema() if record is None else read_record(record).calls.without_retired()
     # Fields that the group has or had. If the member's code lacks one, a gap is not its default.
     known = {(tag, name) for tag, cls in in_force.classes.items() for name in cls.fields}

@@ -15,7 +15,7 @@ from mosaik.machines.machine.returned.values import Returned
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
 from tests.client.member import member
-from tests.groups.upgrades.releases import Edit
+from tests.groups.upgrades.releases import Edit, release
 from tests.machines.machine.returned.shop import (
     DELETED,
     RENAMED,
@@ -253,7 +253,9 @@ async def test_cached_result_and_replayed_event_have_the_recorded_default(tmp_pa
 
 
 @pytest.mark.slow
-async def test_idle_client_learns_a_new_record_before_its_command_is_applied(tmp_path: Path) -> None:
+async def test_idle_client_learns_a_new_record_before_its_command_is_applied(
+    tmp_path: Path,
+) -> None:
     async with deployed(FIRST, tmp_path):
         pass
     retired = shop(*RETIRED)
@@ -265,3 +267,45 @@ async def test_idle_client_learns_a_new_record_before_its_command_is_applied(tmp
         await node.group.upgrade()
         with pytest.raises(VersionNotInForce, match="the client could not read its result"):
             await client.execute(FIRST.pay(1))
+
+
+TEXT = """
+from dataclasses import dataclass
+from enum import StrEnum
+from mosaik import Machine, command, query
+
+class State(StrEnum):
+    NEW = "new"
+
+Status = str
+
+@dataclass
+class Receipt:
+    status: Status
+
+class Shop(Machine, name="shop"):
+    receipts: list[Receipt] = []
+
+    @command
+    def pay(self, status: Status) -> Receipt:
+        self.receipts.append(Receipt(status))
+        return self.receipts[-1]
+
+    @query
+    def last(self) -> Status:
+        return self.receipts[-1].status
+"""
+
+
+@pytest.mark.parametrize("is_client_older", [True, False])
+async def test_client_keeps_its_calls_and_its_type_across_a_change_from_str_to_an_enum(
+    tmp_path: Path, is_client_older: bool
+) -> None:
+    old, new = release(source=TEXT), release(("Status = str", "Status = State"), source=TEXT)
+    member, caller = (new, old) if is_client_older else (old, new)
+    async with deployed(old, tmp_path):
+        pass
+    async with deployed(member, tmp_path) as node, node.client(caller()) as client:
+        status = names_of(caller)["Status"]("new")
+        paid = await client.execute(caller.pay(status))
+        assert repr(paid.result.status) == repr(await client.query(caller.last())) == repr(status)
