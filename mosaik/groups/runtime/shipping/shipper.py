@@ -174,7 +174,8 @@ class Shipper:
         if gap := progress.gaps.latest(self._group.log_time()):
             found["backup_gap"] = {"first": gap[0], "last": gap[1]}
         if progress.listing is not None:
-            found |= status.find_problems(progress.listing, self._group.log_time())
+            now_ms, uptime = self._group.log_time(), self._loop.time() - self._started_at
+            found |= status.find_problems(progress.listing, now_ms, now_ms - 1000 * uptime)
         return found
 
     async def report_purge(self, problems: Iterable[str]) -> BackupPurgeReport:
@@ -201,7 +202,9 @@ class Shipper:
         index, time_ms = self._progress.oldest_missing
         if index != listing.recovery_index:  # The backup has advanced since the last tick.
             return now - self._ticked_at
-        return max(0.0, (self._group.log_time() - time_ms) / 1000)
+        age = max(0.0, (self._group.log_time() - time_ms) / 1000)
+        # A backup that has just been configured is not as late as the log is old.
+        return age if listing.own.objects else min(age, now - self._started_at)
 
     # -- the ticker --------------------------------------------------------------------------------
 

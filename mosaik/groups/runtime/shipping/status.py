@@ -47,8 +47,8 @@ def describe(url: str, schedule: Schedule, listing: Listing | None, lag: float) 
     )
 
 
-def find_problems(listing: Listing, now_ms: int) -> Problems:
-    """Return the problems that a listing shows at the log time ``now_ms``."""
+def find_problems(listing: Listing, now_ms: int, started_ms: float = 0) -> Problems:
+    """Return the problems that a listing shows to a member that has run from ``started_ms`` to ``now_ms``."""
     found, own = Problems(), listing.own
     if listing.corrupt:
         found["backup_corrupt"] = {"count": len(listing.corrupt), "name": min(listing.corrupt).name}
@@ -60,8 +60,9 @@ def find_problems(listing: Listing, now_ms: int) -> Problems:
     ):
         found["backup_keys_differ"] = {}
     for end in filter(None, (each.newest for each in listing.foreign)):
-        # A cluster that this one has replaced stopped before this one's first base.
-        if own.bases and end.end_ms > max(own.bases[0].end_ms, now_ms - _IN_USE_MS):
+        # A cluster that this one has replaced stopped before this member started. In memory, it stopped
+        # before this one's first base.
+        if own.bases and end.end_ms > max(started_ms, own.bases[0].end_ms, now_ms - _IN_USE_MS):
             found["backup_shared"] = {"cluster": end.chain.cluster[:10]}
     return found
 

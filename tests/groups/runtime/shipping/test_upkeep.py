@@ -302,12 +302,15 @@ async def test_purge_of_the_backups_is_refused_without_a_backup() -> None:
 
 
 def test_another_cluster_is_a_problem_only_while_it_ships_beside_this_one() -> None:
-    def find(other_day: float, day: float) -> list[str]:
+    def find(other_day: float, day: float, started_day: float = 0) -> list[str]:
         objects = [stored(0, 5, 1, is_base=True), stored(0, 9, other_day, cluster="c" * 16)]
-        return [*status.find_problems(Listing(CHAIN, objects), int(day * DAY_MS))]
+        return [
+            *status.find_problems(Listing(CHAIN, objects), int(day * DAY_MS), started_day * DAY_MS)
+        ]
 
     assert find(2, 2) == ["backup_shared"]
     assert find(2, 3) == find(1, 1) == []
+    assert find(2, 2.001, started_day=2.0005) == [], "this one was restored to an earlier point"
 
 
 def test_expiry_spares_the_same_cluster_under_another_group_id() -> None:
