@@ -208,11 +208,11 @@ class _Comparison:
                 place = f"the result of {call}"
                 for change in self._type(place, before.result, after.result, role):
                     yield change._replace(roles=role, call=name)
-        for name, *types in (
+        for name, earlier, later in (
             ("the events", old.events, new.events),
             ("the rejections", old.rejections, new.rejections),
         ):
-            yield from _with_roles(Role.RETURNED, self._type(name, *types, roles=Role.RETURNED))
+            yield from _with_roles(Role.RETURNED, self._type(name, earlier, later, Role.RETURNED))
 
     def _name(self, name: str, attribute: Attribute) -> str:
         noun = "attribute" if attribute.index is None else "index"
@@ -377,7 +377,8 @@ class _Comparison:
                 kind = Kind.ADDED if after.is_optional else Kind.REQUIRED_KEY_ADDED
                 yield Change(kind, subject, new=name)
                 continue
-            if Role.RETURNED in roles and name in self._history.retired_fields.get(tag, ()):
+            may_be_returned = Role.RETURNED in roles or self._old.returns_any
+            if may_be_returned and name in self._history.retired_fields.get(tag, ()):
                 yield Change(Kind.FIELD_RESERVED, subject, name, after.label or name)
                 continue
             yield Change(Kind.FIELD_ADDED, subject, new=after.label or name, field=(tag, name))

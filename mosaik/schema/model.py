@@ -259,6 +259,12 @@ class Schema(Node, frozen=True, dict=True):
             roles.update({tag: roles[tag] | role for tag in tags if tag in roles})
         return roles
 
+    @cached_property
+    def returns_any(self) -> bool:
+        """Whether the result of a command or a rejection may hold any stored class too."""
+        results = (each.result for each in self.calls.values() if not each.is_query)
+        return ANY in self.reachable([self.rejections, *results])
+
     @property
     def forms(self) -> dict[str, tuple[Form, ...]]:
         """The `wire` of each class, by its tag."""

@@ -10,6 +10,7 @@ from mosaik.primitives.machine_record import MAX_RECORD_BYTES
 from mosaik.schema import compare, model
 from mosaik.schema.calls import tree
 from mosaik.schema.change import Verdict
+from mosaik.schema.history import History
 from mosaik.schema.model import Role, Schema
 from tests.planting import Change, edits, returns
 from tests.schema.calls.support import release
@@ -126,7 +127,11 @@ def test_calls_with_too_many_parts_are_refused_at_the_start(
 
 BUGS: dict[str, tuple[Change, str, str]] = {
     "ignores results": (returns(model.Schema._returned, set[str]()), "renamed", "result"),
-    "ignores events": (edits(model.Schema.roles.func, "self.events, ", ""), "renamed", "event"),
+    "ignores events": (
+        edits(vars(model.Schema)["roles"].func, "self.events, ", ""),
+        "renamed",
+        "event",
+    ),
     "compares the enum of an argument by its values": (
         returns(compare._Arguments._meanings, ()),
         "another enum",
@@ -141,3 +146,15 @@ def test_planted_bug_fails_its_test(name: str, monkeypatch: pytest.MonkeyPatch) 
     change.plant(monkeypatch)
     with pytest.raises(AssertionError):
         test_edit_gets_the_strictest_verdict_of_the_roles(edit, uses)
+
+
+@pytest.mark.parametrize("result", ["Any", "None"])
+def test_retired_name_of_a_stored_class_is_reserved_if_a_result_may_hold_it(result: str) -> None:
+    def schema_with(**fields: model.Field) -> model.Schema:
+        attributes = {"order": model.Attribute((model.Reference("Order"),))}
+        classes = {"Order": model.Class(model.ClassKind.RECORD, fields=fields)}
+        return model.Schema(attributes, classes, {"get": model.Call(result=(result,))})
+
+    history = History(retired_fields={"Order": ["total"]})
+    (change,) = compare.compare("Shop", schema_with(), schema_with(total=model.Field()), history, 1)
+    assert (change.kind is compare.Kind.FIELD_RESERVED) == (result == "Any")
