@@ -23,8 +23,8 @@ def select_groups(objects: Sequence[BackupObject], prefixes: Sequence[str], url:
     groups = sorted({each.chain.group for each in objects})
     if not groups:
         raise NotRetained(
-            f"{url} holds no continuous backup; compare it with [backup] url. A group ships "
-            "nothing before its first command"
+            f"{url} holds no continuous backup; compare it with [backup] url. A member reads "
+            "that setting when it starts, and ships nothing before the group's first command"
         )
     selected: set[str] = set()
     for prefix in prefixes:
