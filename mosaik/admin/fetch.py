@@ -211,7 +211,10 @@ class _Fetch:
         self._copies = Bucket(FileSnapshotStore(directory.absolute() / "objects"), bucket.keys)
         self._copied: set[BackupObject] = set()
 
-    async def run(self, objects: list[BackupObject]) -> Fetched:
+    async def _find_intact_path(
+        self, objects: list[BackupObject]
+    ) -> tuple[list[BackupObject], "_Summary", BackupObject]:
+        """Download a path to the point. Return it, its summary, and the newest object of the backup."""
         unusable: set[BackupObject] = set()
         reasons: list[str] = []
         while True:
@@ -221,7 +224,6 @@ class _Fetch:
             try:
                 await self._download(path)
                 summary = await self._summarize(path, usable)
-                break
             except SnapshotUnavailable:
                 objects = await self._list_again(newest)
                 if not objects or {*path} - self._copied <= {*objects}:  # Nothing has vanished.
@@ -229,8 +231,13 @@ class _Fetch:
             except _Unusable as found:
                 unusable.update(found.objects)
                 reasons.append(str(found))
-        for reason in reasons:
-            warn(f"{reason}. The point does not depend on that")
+            else:
+                for reason in reasons:
+                    warn(f"{reason}. The point does not depend on that")
+                return path, summary, newest
+
+    async def run(self, objects: list[BackupObject]) -> Fetched:
+        path, summary, newest = await self._find_intact_path(objects)
         if self._selection.to_end and path[-1].last < newest.last:
             await self._look_beyond_gap(summary, newest)
         target = self._directory / f"{newest.chain.group}.backup"

@@ -103,7 +103,7 @@ def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
         if repr(before) == repr(after):
             return f"the class {before.__name__} was redefined; close the handle and open it again"
         return f"{_change(before, after)}; declare that class, or a union that has it"
-    if isinstance(sent, Enum) and isinstance(received, Enum) and sent.name != received.name:
+    if issubclass(before, Enum) and issubclass(after, Enum) and sent.name != received.name:
         return f"{sent} would arrive as {received}; pass a member of {after.__name__}"
     if isinstance(declared, inspect.TypedDictType):
         extra = [key for key in sent if key not in received]

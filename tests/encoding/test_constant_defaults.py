@@ -99,7 +99,7 @@ class Converted:
 
 @attrs.define
 class StampedByConverter:
-    day: int = attrs.field(default=0, converter=lambda _: today())
+    day: int = attrs.field(default=0, converter=lambda _: today())  # type: ignore[var-annotated]
 
 
 CONSTANT: dict[str, Callable[[], Any]] = {

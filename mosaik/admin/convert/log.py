@@ -74,7 +74,9 @@ class LogConverter:
             record = convert_record(old.record, self._definition)
             self._metadata = replace(old.snapshot.metadata, machine=record)
             self._last = old.snapshot.last_included
-        self._rows = self._definition and RowConverter(self._metadata.machine, self._definition)
+        self._rows = (
+            RowConverter(self._metadata.machine, self._definition) if self._definition else None
+        )
         self._has_resealed_start = False
         self.replays_resealed = False
 

@@ -407,7 +407,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         definition = self.__definition
         return Internals(
             definition.required_version,
-            lambda _: {},  # The record has its description instead.
+            _no_schema_text,
             definition.result_type,
             self._mosaik_runner.history,
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
@@ -506,6 +506,11 @@ def definition_of(cls: Any, types: tuple[Any, ...]) -> Definition:
     """Return the definition with this `Definition.origin`."""
     definition: Definition = cls._Machine__define(types)
     return definition
+
+
+def _no_schema_text(_version: int) -> dict[str, str]:
+    """Return what a plain `StateMachine` would record of its commands. A `Machine` has a description."""
+    return {}
 
 
 def _tuple_of(*types: Any) -> Any:

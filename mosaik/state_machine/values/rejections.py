@@ -1,6 +1,5 @@
 """The attributes of a `Rejected`, which a `Machine` describes as it does the fields of a record."""
 
-import dataclasses
 import inspect
 from collections.abc import Iterator
 from functools import lru_cache
@@ -13,13 +12,17 @@ from mosaik.encoding.annotations import class_in
 from mosaik.encoding.records import RecordField, fields_of
 
 
-@lru_cache(maxsize=1024)
 def rejection_fields(cls: Any) -> tuple[RecordField, ...]:
     """Return the attributes that a class of rejections declares.
 
     Those are the annotations in its body and in those of its bases, and the annotated parameters of an
     `__init__` that it assigns under their own names. An annotation with an undefined name raises `NameError`.
     """
+    return _cached_fields(cls)
+
+
+@lru_cache(maxsize=1024)
+def _cached_fields(cls: Any) -> tuple[RecordField, ...]:
     fields = {each.name: each for base in reversed(cls.__mro__) for each in _assigned(base)}
     for name, annotation in get_type_hints(cls, include_extras=True).items():
         if class_in(annotation) is not ClassVar and not name.startswith("__"):
@@ -27,7 +30,7 @@ def rejection_fields(cls: Any) -> tuple[RecordField, ...]:
             if default is NODEFAULT or isinstance(default, MemberDescriptorType | property):
                 default = fields[name].default if name in fields else NODEFAULT
             fields[name] = RecordField(name, annotation, default)
-    if dataclasses.is_dataclass(cls):
+    if hasattr(cls, "__dataclass_fields__"):
         fields |= {each.name: each for each in fields_of(cls)}
     return tuple(fields.values())
 

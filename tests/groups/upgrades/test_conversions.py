@@ -67,7 +67,7 @@ def code(of: str, *changes: Edit) -> Any:
 
 
 def shown(harness: Harness) -> str:
-    return read(harness, "self.it")
+    return str(read(harness, "self.it"))
 
 
 def check_place(of: str, default: str, contents: str, old: str = "str") -> None:
@@ -75,7 +75,9 @@ def check_place(of: str, default: str, contents: str, old: str = "str") -> None:
     expected: dict[str, list[str]] = {}
     for name in old, "Kind":
         fresh: Harness = MachineHarness(code(name, line))
-        expected[name] = [shown(fresh), run(fresh, assignment) or shown(fresh)]
+        expected[name] = [shown(fresh)]
+        run(fresh, assignment)
+        expected[name].append(shown(fresh))
     harness: Harness = MachineHarness(code(old, line))
     for step, statement in enumerate(["", assignment]):
         harness.restart(code("Kind", line), rollout=True)

@@ -62,8 +62,10 @@ async def test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
         others = [it.query(NEW.read("self.limit")) for it in callers]
         assert await asyncio.gather(*others, client.query(OLD.read("self.limit"))) == ["10"] * 3
         await client.execute(OLD.run("self.limit = 11"))
-        (early,) = await asyncio.gather(follower.group.query(NEW.early()), return_exceptions=True)
-        assert isinstance(early, VersionNotInForce)
+        early: list[object] = [
+            *await asyncio.gather(follower.group.query(NEW.early()), return_exceptions=True)
+        ]
+        assert isinstance(early[0], VersionNotInForce)
         assert await problems(follower) == {"calls_waiting": "warning"}
         last.start(NEW())
         assert await asyncio.gather(*calls, return_exceptions=True) == [1] * 6

@@ -38,7 +38,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.testing import MachineHarness
 
 BERLIN = datetime(2027, 3, 1, tzinfo=ZoneInfo("Europe/Berlin"))
-Cents = NewType("Cents", Annotated[int, Field(gt=0)])  # type: ignore[valid-newtype]
+Cents = NewType("Cents", Annotated[int, Field(gt=0)])  # pyright: ignore[reportGeneralTypeIssues]
 
 
 @dataclass
@@ -61,7 +61,8 @@ def machine_that_takes(of: Any) -> Any:
         return repr(value)
 
     show.__annotations__["value"] = of
-    return type(Machine)("Echo", (Machine,), {"show": command(show)}, name="echo")
+    metaclass: Any = type(Machine)
+    return metaclass("Echo", (Machine,), {"show": command(show)}, name="echo")
 
 
 def arriving(of: Any, value: Any) -> str:

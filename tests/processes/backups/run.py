@@ -254,7 +254,7 @@ class Run:
         recent = [it for it in self.writes if it.acknowledged_at > since and it.at > self.floor]
         chosen = self.random.choice(recent)
         await self.wait_until_shipped()
-        point = self.random.choice([chosen.at, chosen.time])
+        point = chosen.at if self.random.random() < 0.5 else chosen.time
         unanswered |= {*self.pending}
         _, rows = await self.restore(point)
 

@@ -190,6 +190,10 @@ class _ObservedClient:
         return cluster_of(self._client)
 
     @property
+    def _returned(self) -> Any:
+        return self._client._returned
+
+    @property
     def node_name(self) -> str:
         return self._client.node_name
 

@@ -190,7 +190,7 @@ def unconverted(_: KeyType, key: Any) -> Any:
 
 
 def indexed(of: Any) -> Replicas:
-    row = make_dataclass("Row", [("field", of)])
+    row: Any = make_dataclass("Row", [("field", of)])
     index: Any = Annotated[Table[tuple[of, int], int], IndexOf("rows", "field")]
     replicas = Replicas(rows=(dict[int, row], {}), by=(index, {}))
     type(replicas.machine).row = row

@@ -1,7 +1,6 @@
 """The `events=` and `rejections=` of a machine's class statement."""
 
 import re
-from collections.abc import Iterable
 from typing import Any, NamedTuple, TypeVar, cast, get_origin
 
 from mosaik.encoding.annotations import unaliased
@@ -55,7 +54,7 @@ def spell_annotation(of: Any) -> str:
 
 
 def _items(owner: str, keyword: str, given: Any) -> tuple[Any, ...]:
-    is_single = isinstance(given, str | type) or get_origin(given) is not None
-    if is_single or not isinstance(given, Iterable):
+    is_single = issubclass(given.__class__, str | type) or get_origin(given) is not None
+    if is_single or not hasattr(given, "__iter__"):
         raise ConfigError(f"{owner}: {keyword}= takes a list of classes, not {given!r}")
-    return tuple(cast("Iterable[Any]", given))
+    return tuple(given)

@@ -175,7 +175,8 @@ class TableView(_MappingView, Table[Any, Any]):
         return Table[Any, Any].copy(self)
 
     def _first_place(self, low: bytes, high: bytes) -> bytes | None:
-        return self._elements.rows.first_place(low, high)
+        place: bytes | None = self._elements.rows.first_place(low, high)
+        return place
 
     def _key_at(self, place: bytes) -> Any:
         return self._elements.key(self._elements.row(place)[0])

@@ -85,7 +85,7 @@ def config_for(root: Path, port: int, ports: list[int]) -> str:
     }
     for name, value in values.items():
         config = re.sub(rf"(?m)^{name} = .*", f"{name} = {json.dumps(value)}", config)
-    return config
+    return str(config)
 
 
 @pytest.fixture

@@ -175,7 +175,7 @@ class Release:
             names = [it for it, of in cls.__annotations__.items() if "Retired" not in repr(of)]
             parts = [f"{it}={self.show(getattr(value, it, NotImplemented))}" for it in names]
         elif isinstance(value, Mapping):
-            parts = [self.show(it) for it in cast("Mapping[Any, Any]", value).items()]
+            parts = [self.show(it) for it in cast("Any", value).items()]
         elif isinstance(value, list | tuple | set | deque):
             parts = [self.show(it) for it in cast("Iterable[Any]", value)]
         else:

@@ -185,16 +185,18 @@ class Tip(Executor):
         has_stalled = time.perf_counter() - started > self._election_timeout / 2
         if identity is not None and (has_stalled or self._budget.is_exhausted):
             self._remember_slow(identity)
-        if (error := evaluated.error) is None:
+        if evaluated.error is None:
             return evaluated
-        hindrance = self._hindrance(command, error)
+        hindrance = self._hindrance(command, evaluated.error)
         if hindrance is not None and self._defer(hindrance, number is not None):
             reason = f"it waits for the new schema or another leader: {hindrance.reason}"
             return _without_changes(CommandStatus.DEFERRED, reason.encode(errors="replace"))
         # An early call is no fault, but a timer has no caller that would learn of the delay.
-        is_early = isinstance(error, AdditionNotInForce) and type(command) is not FireTimer
+        is_early = (
+            isinstance(evaluated.error, AdditionNotInForce) and type(command) is not FireTimer
+        )
         if hindrance is not None or not is_early:
-            self._on_failed(context.cursor.index, command, error)
+            self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
 
     def _hindrance(self, command: object, error: BaseException) -> Hindrance | None:
