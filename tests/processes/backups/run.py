@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 from mosaik import Client, EncryptionKey, Network, Operator
 from mosaik._util.loops import run_together
 from mosaik.errors import SnapshotUnavailable
+from mosaik.primitives.run import Entries
 from mosaik.storage.backup.continuous.bucket import open_bucket
 from mosaik.storage.backup.continuous.coverage import Coverage
 from mosaik.testing import Cluster
@@ -228,7 +229,7 @@ class Run:
         try:
             for stored in await self.bucket.list():
                 async for content in self.bucket.read(stored):
-                    if isinstance(content, list) and any(
+                    if isinstance(content, list | Entries) and any(
                         _SECRET.encode() in entry.sealed for entry in content
                     ):
                         return True
