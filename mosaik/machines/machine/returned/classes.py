@@ -208,6 +208,11 @@ class ReturnedClasses(Classes):
                 self.skipped.add((cls, field.name))
 
     def own_name(self, cls: Any) -> tuple[str, str]:
+        if (cls.__name__, cls.__module__.partition(".")[0]) == ("TzInfo", "pydantic_core"):
+            return (
+                cls.__name__,
+                "",
+            )  # The zone of a time that Pydantic has parsed is in no annotation.
         tag = self._gaps.tags.get(cls, "")
         if tag not in self._writable or cls not in self.declared:
             raise UnsupportedValue(self._advise(cls))

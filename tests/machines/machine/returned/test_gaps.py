@@ -1,11 +1,13 @@
 """A reader fills a missing field only with its recorded default, and refuses any other gap."""
 
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import BaseModel
 
-from mosaik import Unknown
+from mosaik import Machine, Unknown, command
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import watch
 from mosaik.errors import CodecError, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
@@ -309,3 +311,17 @@ async def test_client_keeps_its_calls_and_its_type_across_a_change_from_str_to_a
         status = names_of(caller)["Status"]("new")
         paid = await client.execute(caller.pay(status))
         assert repr(paid.result.status) == repr(await client.query(caller.last())) == repr(status)
+
+
+def test_time_that_pydantic_has_parsed_is_returned_with_its_offset() -> None:
+    class Visit(BaseModel):
+        at: datetime
+
+    class Clinic(Machine, name="clinic", events=[Visit]):
+        @command
+        def book(self, text: str) -> Visit:
+            self.emit("booked", visit := Visit.model_validate({"at": text}))
+            return visit
+
+    booked = MachineHarness(Clinic).execute(Clinic.book("2027-03-01T09:00:00+01:00"))
+    assert booked.at.isoformat() == "2027-03-01T09:00:00+01:00"
