@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import ConfigError, DuplicateKey, VersionNotInForce
+from mosaik.errors import ConfigError, DuplicateKey, QueryOffline, VersionNotInForce
 from mosaik.groups import Consistency
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
@@ -53,7 +53,7 @@ async def test_index_waits_for_a_member_with_the_earlier_code(nodes: Nodes) -> N
     for node in new, other:
         await node.restart(INDEXED())
     await lead(new, nodes)
-    with pytest.raises(VersionNotInForce):
+    with pytest.raises(QueryOffline, match="not in force yet"):
         await read(new, "self.by")
     await lead(old, nodes)
     await run(old, "self.orders['a'] = Order(1)")

@@ -170,7 +170,11 @@ def test_retry_scenario_detects_its_planted_bug(
         (fire_in_order_once_and_never_early, (vars(Rows)["_drain"], "self.heads.items()", "()")),
         (
             rejection_changes_no_timer,
-            (vars(Runner)["_evaluate"], "detach(rejection))", "rejection), transaction.changes()"),
+            (
+                vars(Runner)["_evaluate"],
+                "_encode_result(copy)",
+                "_encode_result(copy), transaction.changes()",
+            ),
         ),
     ],
     ids=["early", "out of order", "not in snapshots", "kept after rejection"],

@@ -135,7 +135,11 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "cannot read|not refused",
     ),
     "a member of an enum may be replaced": (
-        edits(_Comparison._members, "Kind.MEMBER_REPLACED", "Kind.RENAMED"),
+        edits(
+            _Comparison._members,
+            "Kind.MEMBER_REPLACED, subject, name, alike",
+            "Kind.RENAMED, subject, name, alike",
+        ),
         run_harness_chain,
         15,
         "has changed|cannot read|not refused",
