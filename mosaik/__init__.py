@@ -39,6 +39,7 @@ from mosaik.errors import (
     Rejected,
     StorageError,
     TimeLimitExceeded,
+    TooManyKeys,
     UnexpectedStore,
 )
 
@@ -79,6 +80,7 @@ __all__ = [
     "Client",
     "CommandFailed",
     "TimeLimitExceeded",
+    "TooManyKeys",
     "ConfigError",
     "ConsensusConfig",
     "Consistency",

@@ -3,7 +3,7 @@
 ```text
 MosaikError
 ├── ConfigError                   a setting, an argument, a handle or the node's key cannot be used
-│   └── InvalidIdempotencyKey     the idempotency key is empty, too long or no text
+│   └── InvalidIdempotencyKey     the idempotency key or its scope is missing, too long or no text
 ├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
 │   └── FrameTooLarge             a message or value exceeds its size limit
 ├── StorageError                  a storage operation failed
@@ -28,6 +28,7 @@ MosaikError
 ├── StreamClosed                  the producer or consumer of a stream is closed
 ├── GroupError                    an operation on a group failed or was refused
 │   ├── Offline                   the request was not applied; retrying is safe
+│   │   └── TooManyKeys           the share of idempotency keys is used up; repeats still work
 │   ├── OutcomeUnknown            the request may have been applied
 │   ├── BatchRejected             a batch was applied, and the machine rejected some of it
 │   ├── ImportStopped             an import ended early; it says which rows were applied
@@ -117,6 +118,7 @@ __all__ = [
     "StoragePoisoned",
     "StorageUnavailable",
     "StreamClosed",
+    "TooManyKeys",
     "UnexpectedStore",
     "UnknownMember",
     "VersionNotInForce",
@@ -145,7 +147,10 @@ class ConfigError(MosaikError, ValueError):
 
 
 class InvalidIdempotencyKey(ConfigError):
-    """The idempotency key is not a text of 1 to 1,024 characters. The command was not sent."""
+    """The idempotency key or its scope cannot be used. The command was not sent.
+
+    Each must be a text of 1 to 1,024 characters, an `int` or a `UUID`.
+    """
 
 
 class CodecError(MosaikError, ValueError):
@@ -354,6 +359,15 @@ class Offline(GroupError):
     def __init__(self, message: str, commands: Sequence[Any] = ()) -> None:
         super().__init__(message)
         self.commands = list(commands)
+
+
+class TooManyKeys(Offline):
+    """The command was not applied, because its idempotency key is new and there is no room for it.
+
+    The message says what is full: the share of the key's scope, the share of the caller's credential, or
+    the group's table. The key stays unused, and a retry succeeds once older keys have expired. A repeat of
+    a key that is in use never raises this.
+    """
 
 
 class OutcomeUnknown(GroupError):

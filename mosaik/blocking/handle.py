@@ -38,6 +38,7 @@ from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError, Rejected
 from mosaik.groups.importing import ROW_TIMEOUT, Import
 from mosaik.groups.results import AppliedRange
+from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.position import Applied
 from mosaik.state_machine.protocol.calls import Returning
 
@@ -141,14 +142,22 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         command: Returning[C, T],
         *,
         timeout: Seconds | None = ...,
-        idempotency_key: str | None = ...,
+        idempotency_key: IdempotencyKey | None = ...,
     ) -> Applied[T]: ...
     @overload
     def execute(
-        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+        self,
+        command: C,
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: IdempotencyKey | None = ...,
     ) -> Applied[R]: ...
     def execute(
-        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
+        self,
+        command: Any,
+        *,
+        timeout: Seconds | None = None,
+        idempotency_key: IdempotencyKey | None = None,
     ) -> Applied[Any]:
         """Replicate a command exactly once; see `mosaik.Group.execute` and `mosaik.Client.execute`."""
 

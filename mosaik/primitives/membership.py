@@ -89,15 +89,19 @@ class Timeouts(msgspec.Struct, frozen=True, array_like=True):
     query_timeout: _Positive
 
 
+#: The highest limit on the number of idempotency keys.
+MAX_KEY_COUNT: Final = 10**9
+
+
 class KeyLimits(msgspec.Struct, frozen=True, array_like=True):
     """How many idempotency keys a group remembers, and for how many milliseconds of log time."""
 
-    count: Annotated[int, msgspec.Meta(ge=1, le=10**7)]
+    count: Annotated[int, msgspec.Meta(ge=1, le=MAX_KEY_COUNT)]
     period_ms: Annotated[int, msgspec.Meta(ge=1000, le=10**10)]
 
 
 #: The limits of a log that records none. They are part of the log format.
-DEFAULT_KEY_LIMITS: Final = KeyLimits(500_000, 24 * 60 * 60 * 1000)
+DEFAULT_KEY_LIMITS: Final = KeyLimits(32_000_000, 24 * 60 * 60 * 1000)
 
 
 #: The longest read lease in seconds. Every election stops the group's commits for one lease.

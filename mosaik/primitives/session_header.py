@@ -11,7 +11,7 @@ offset  size  field
 10      8     the session table's epoch when the sender chose that id
 18      8     lowest sequence number for which the sender still waits
 26      8     sequence number of the command, from 1
-34      24    only with operation 4: a hash of the key (16) and a hash of the command (8)
+34      32    only with operation 4: the hashes of the key (16), its scope (8) and the command (8)
               the command, encoded as it is outside a session
 ```
 
@@ -47,12 +47,15 @@ from mosaik.errors import CodecError
 MAX_NAME: Final = 64
 #: The first byte of a session's payload.
 SESSION_MARK: Final = 0xC1
-#: The sizes of the two hashes that follow the header of a command with an idempotency key.
+#: The sizes of the three hashes that follow the header of a command with an idempotency key.
 KEY_SIZE: Final = 16
+SCOPE_SIZE: Final = 8
 FINGERPRINT_SIZE: Final = 8
+#: What a key without a scope has for the hash of its scope.
+NO_SCOPE: Final = bytes(SCOPE_SIZE)
 _HEAD: Final = struct.Struct(">BBQQQQ")
 _SIZE: Final = _HEAD.size
-_KEYED_SIZE: Final = _SIZE + KEY_SIZE + FINGERPRINT_SIZE
+_KEYED_SIZE: Final = _SIZE + KEY_SIZE + SCOPE_SIZE + FINGERPRINT_SIZE
 _MARK: Final = bytes((SESSION_MARK,))
 _STAMP: Final = bytes((SESSION_MARK, 6))
 _EFFECTS: Final = bytes((SESSION_MARK, 7))
@@ -84,7 +87,7 @@ _OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 class SessionHeader(NamedTuple):
     """The header that precedes a session's command.
 
-    ``key`` is empty, or holds both hashes. ``caller`` is the name in the stamp, or empty. ``change`` is
+    ``key`` is empty, or holds the three hashes. ``caller`` is the name in the stamp, or empty. ``change`` is
     what follows the numbers of an operation without a session.
     """
 
@@ -96,6 +99,21 @@ class SessionHeader(NamedTuple):
     key: bytes = b""
     caller: str = ""
     change: bytes = b""
+
+    @property
+    def key_hash(self) -> bytes:
+        """The hash of the idempotency key. It differs between scopes, but not between callers."""
+        return self.key[:KEY_SIZE]
+
+    @property
+    def scope(self) -> bytes:
+        """The hash of the key's scope, or `NO_SCOPE`."""
+        return self.key[KEY_SIZE:-FINGERPRINT_SIZE]
+
+    @property
+    def fingerprint(self) -> bytes:
+        """The hash of the command that has the key."""
+        return self.key[-FINGERPRINT_SIZE:]
 
     def __str__(self) -> str:
         if self.op is SessionOp.ACCESS:
@@ -214,7 +232,7 @@ def has_session(payload: bytes) -> bool:
 
 
 def fingerprint_of(canonical: bytes) -> bytes:
-    """Return the hash of a command that follows the hash of its idempotency key."""
+    """Return the hash of a command that follows the hashes of its idempotency key."""
     return blake3(canonical).digest(FINGERPRINT_SIZE)
 
 

@@ -7,6 +7,7 @@ from mosaik._util.validation import Seconds
 from mosaik.coordination.target import Target
 from mosaik.errors import Rejected
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
+from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Applied
 from mosaik.state_machine.protocol.calls import Returning
@@ -36,14 +37,22 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         command: Returning[C_contra, T],
         *,
         timeout: Seconds | None = ...,
-        idempotency_key: str | None = ...,
+        idempotency_key: IdempotencyKey | None = ...,
     ) -> Pending[Applied[T]]: ...
     @overload
     def execute(
-        self, command: C_contra, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+        self,
+        command: C_contra,
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: IdempotencyKey | None = ...,
     ) -> Pending[Applied[R]]: ...
     def execute(
-        self, command: Any, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+        self,
+        command: Any,
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: IdempotencyKey | None = ...,
     ) -> Pending[Any]:
         """Replicate a command, as `Group.execute` does."""
         ...

@@ -5,13 +5,16 @@ from typing import Final
 
 from mosaik import errors
 
+#: Seconds, by status. An election is soon over, but a share of keys has room only when keys expire.
+_RETRY_AFTER: Final = {429: 60, 503: 1}
+
 
 @dataclass(frozen=True)
 class HttpError:
     """The answer to a request that a mosaik error has ended.
 
     Attributes:
-        status: The HTTP status. After 503, the same request may succeed later.
+        status: The HTTP status. After 429 and 503, the same request may succeed later.
         is_retry_safe: The call that raised is known to have had no effect. If this is False, repeat it
             only with its idempotency key. It says nothing about earlier calls of the handler.
         detail: A text that the public may see: the message of the application's own `Rejected`, and
@@ -25,7 +28,8 @@ class HttpError:
     @property
     def headers(self) -> dict[str, str]:
         """`Retry-After`, which makes some clients repeat a request, if that is safe and may help."""
-        return {"Retry-After": "1"} if self.status == 503 and self.is_retry_safe else {}
+        seconds = _RETRY_AFTER.get(self.status) if self.is_retry_safe else None
+        return {} if seconds is None else {"Retry-After": str(seconds)}
 
 
 _INTERNAL: Final = HttpError(500, False, "internal error")
@@ -35,7 +39,7 @@ _UNKNOWN: Final = HttpError(
 )
 #: An error has the answer of its nearest class.
 _ANSWERS: Final[dict[type, HttpError]] = {
-    errors.InvalidIdempotencyKey: HttpError(400, True, "the idempotency key is empty or too long"),
+    errors.InvalidIdempotencyKey: HttpError(400, True, "the idempotency key is missing or invalid"),
     errors.PermissionDenied: HttpError(403, True, "permission denied"),
     errors.DuplicateKey: HttpError(409, True, "a value that must be unique is already in use"),
     errors.IdempotencyConflict: HttpError(
@@ -48,6 +52,7 @@ _ANSWERS: Final[dict[type, HttpError]] = {
     # These two do not always tell an argument from a result.
     errors.FrameTooLarge: HttpError(413, False, "a value is too large"),
     errors.CodecError: HttpError(422, False, "a value has the wrong type or is out of range"),
+    errors.TooManyKeys: HttpError(429, True, "too many requests; try again later"),
     errors.CommandFailed: HttpError(500, True, "internal error; the request had no effect"),
     errors.ResultUnavailable: HttpError(
         500, False, "the request took effect, but its result is not available"
@@ -76,8 +81,9 @@ def http_error(error: Exception) -> HttpError:
     | 410 | `Compacted`, `NotRetained` | |
     | 413 | | `FrameTooLarge` |
     | 422 | | `CodecError` |
+    | 429 | `TooManyKeys` | |
     | 500 | `CommandFailed` | `ResultUnavailable`, and every exception that is not listed |
-    | 503 | `Offline`, `QueryOffline` | `OutcomeUnknown`, `GroupTerminated`, `ClusterLost` |
+    | 503 | Any other `Offline`, `QueryOffline` | `OutcomeUnknown`, `GroupTerminated`, `ClusterLost` |
     | 503 | `VersionNotInForce`, `DialError` | `LeaseLost`, `StreamClosed`, any other `NetworkError` |
 
     Your subclass of `Rejected` can choose its status with an attribute, such as `http_status = 404`.

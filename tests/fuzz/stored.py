@@ -209,7 +209,7 @@ def payloads() -> Iterator[bytes]:
     for payload in (
         command,
         wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), command),
-        wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, key=bytes(24)), command),
+        wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, key=bytes(32)), command),
         wrap(SessionHeader(SessionOp.CLOSE, 7)),
         wrap(SessionHeader(SessionOp.ACCESS, 0, change=b"\x90")),
     ):

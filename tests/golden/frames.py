@@ -148,7 +148,7 @@ def _entries() -> _Samples:
     yield "run", join_runs(seal_runs(EntryKind.COMMAND, 2, 3, 4, [b"a", b"bc"], 5))
     for op in SessionOp:
         yield f"session {op.name}", wrap(SessionHeader(op, 2, 3, 4, 5), b"payload")
-    keyed = SessionHeader(SessionOp.COMMAND, 2, 3, 4, 5, key=b"k" * 24, caller="ann")
+    keyed = SessionHeader(SessionOp.COMMAND, 2, 3, 4, 5, key=b"k" * 32, caller="ann")
     yield "session with a key and a caller", wrap(keyed, b"payload")
     yield "effects", with_effects(b"effects", wrap(keyed, b"payload"))
 

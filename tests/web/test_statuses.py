@@ -20,6 +20,7 @@ EXPECTED = {
     (410, True): "Compacted NotRetained",
     (413, False): "FrameTooLarge",
     (422, False): "CodecError",
+    (429, True): "TooManyKeys",
     (500, True): "CommandFailed TimeLimitExceeded",
     (
         500,
@@ -63,7 +64,9 @@ def test_only_plain_rejections_show_their_message() -> None:
 
 
 def test_only_safe_retries_are_invited() -> None:
-    assert {name for name, it in ANSWERS.items() if it.headers} == set(EXPECTED[503, True].split())
+    expected = {name: {"Retry-After": "1"} for name in EXPECTED[503, True].split()}
+    expected["TooManyKeys"] = {"Retry-After": "60"}
+    assert {name: it.headers for name, it in ANSWERS.items() if it.headers} == expected
 
 
 @pytest.mark.parametrize("base", [errors.Rejected, errors.PermissionDenied])

@@ -18,6 +18,7 @@ from msgspec import Raw
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
+from mosaik.admin.convert.keys import with_scope
 from mosaik.admin.convert.old_formats import (
     NEW_SNAPSHOT,
     OLD_LAYOUTS,
@@ -41,7 +42,7 @@ from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.primitives.membership import configuration_codec
-from mosaik.primitives.session_header import split_effects, with_effects
+from mosaik.primitives.session_header import has_key, split_effects, with_effects
 from mosaik.storage.backup.format import LogHeader, start_at_snapshot
 from mosaik.storage.snapshots.format import Encoder, Header
 
@@ -158,12 +159,16 @@ class LogConverter:
             if record.is_of_machine or self._rows is not None:
                 raise _upgrade_after_snapshot(entry)
             return machine_record_codec.encode(convert_record(record))
-        effects, rest = split_effects(payload)
-        if not effects:
+        if entry.kind is not EntryKind.COMMAND:
             return payload
-        if self._rows is None:
-            raise _older_machine()
-        return with_effects(self._rows.effects(effects), rest)
+        effects, rest = split_effects(payload)
+        if has_key(rest):
+            rest = with_scope(rest)
+        if effects:
+            if self._rows is None:
+                raise _older_machine()
+            effects = self._rows.effects(effects)
+        return rest if effects is None else with_effects(effects, rest)
 
 
 def _older_machine() -> Inconvertible:

@@ -20,7 +20,7 @@ from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError
-from mosaik.primitives.session_header import KEY_SIZE, fingerprint_of, unwrap
+from mosaik.primitives.session_header import FINGERPRINT_SIZE, fingerprint_of, unwrap
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import (
     Editor,
@@ -187,7 +187,7 @@ class Adapter:
                 canonical = self._codec.encode_canonical(command, for_fingerprint=True)
                 for editor in self._fingerprint_editors:
                     canonical = editor.apply(canonical)
-                return key[:KEY_SIZE] + fingerprint_of(canonical)
+                return key[:-FINGERPRINT_SIZE] + fingerprint_of(canonical)
         return key
 
     def adapt_payload(self, payload: bytes) -> bytes:

@@ -11,6 +11,7 @@ import pytest
 from mosaik import Machine, Retired, command
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
+from mosaik.primitives.session_header import NO_SCOPE
 from mosaik.schema.calls.tree import Trees
 from tests.state_machine.values.bookings import BERLIN, COMMANDS, OFFSET, REPEATED, Calendar, Slot
 
@@ -54,7 +55,7 @@ def trees_of(machine: Any) -> Trees:
 def test_fingerprint_matches_the_stored_key(name: str) -> None:
     codec = CommandCodec(Calendar())
     key = codec.encode_key("k", codec.encode_checked(COMMANDS[name]))
-    assert key.hex() == KEY_HASH + FINGERPRINTS[name]
+    assert key.hex() == KEY_HASH + NO_SCOPE.hex() + FINGERPRINTS[name]
 
 
 def test_schema_and_a_command_in_utc_are_as_recorded() -> None:
@@ -141,7 +142,11 @@ def fingerprint(sender: Any, receiver: Any) -> str:
     call = codec.encode_checked(sender.put("a"))
     key = codec.encode_key("k", call)
     adapter = runner.definition.command_calls.adapter(1, trees_of(receiver))
-    return (adapter.adapt_key(key, call) if adapter else key).hex().removeprefix(KEY_HASH)
+    return (
+        (adapter.adapt_key(key, call) if adapter else key)
+        .hex()
+        .removeprefix(KEY_HASH + NO_SCOPE.hex())
+    )
 
 
 @pytest.mark.parametrize("name", ARGUMENTS)

@@ -43,8 +43,7 @@ def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
 
 def scoped_key(header: SessionHeader) -> bytes:
     """Return a header's hashes, so that equal keys of different callers differ."""
-    key, command = header.key[:KEY_SIZE], header.key[KEY_SIZE:]
-    return blake3(key + header.caller.encode()).digest(KEY_SIZE) + command
+    return blake3(header.key_hash + header.caller.encode()).digest(KEY_SIZE) + header.fingerprint
 
 
 class KeysFull(Rejected):

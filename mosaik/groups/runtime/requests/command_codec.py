@@ -5,15 +5,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
-from blake3 import blake3
 
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.encoding.type_info import bounded_structs, has_bounded_depth
-from mosaik.errors import CodecError, FrameTooLarge, InvalidIdempotencyKey
+from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
+from mosaik.primitives.idempotency_key import hash_key
 from mosaik.primitives.session_header import (
-    KEY_SIZE,
     SESSION_OVERHEAD,
     command_of,
     commands_of,
@@ -26,7 +25,6 @@ from mosaik.state_machine.protocol.calls import Command, preview
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
-_MAX_KEY: Final = 1024
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 
 
@@ -70,15 +68,11 @@ class CommandCodec:
 
     def encode_key(self, key: object, payload: bytes) -> bytes:
         """Return the `SessionHeader.key` for a valid payload. It is equal in every process."""
-        if not isinstance(key, str) or not 0 < len(key) <= _MAX_KEY:
-            raise InvalidIdempotencyKey(
-                f"idempotency_key must be a str of 1 to {_MAX_KEY} characters, not {key!r:.80}"
-            )
+        hashes = hash_key(key)
         # Decoding gives the command as the machine sees it, such as 1.0 for a float that was passed as 1.
         # A `datetime` counts by its instant, as it does for `==`, unless it shares a union with another text.
         canonical = self._codec.encode_canonical(self._codec.decode(payload), for_fingerprint=True)
-        key_hash = blake3(key.encode(errors="surrogatepass")).digest(KEY_SIZE)
-        return key_hash + fingerprint_of(canonical)
+        return hashes + fingerprint_of(canonical)
 
     def _encode_one(self, command: Any) -> bytes:
         try:

@@ -26,7 +26,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from mosaik.errors import MosaikError, Offline, OutcomeUnknown
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown, TooManyKeys
 from mosaik.groups.key_conflict import name_generated_fields
 from mosaik.groups.results import result_unavailable
 from mosaik.groups.runtime.machine.idempotency import KeysFull
@@ -246,7 +246,7 @@ class OwnSession:
             if not isinstance(outcome, CachedResult):
                 request.on_applied(index, [outcome])
             elif isinstance(outcome.result, KeysFull):
-                request.on_applied(index, [Offline(str(outcome.result), request.commands)])
+                request.on_applied(index, [TooManyKeys(str(outcome.result), request.commands)])
             elif isinstance(outcome.result, UnavailableResult):
                 request.on_applied(outcome.applied_at, [result_unavailable(outcome.applied_at)])
             else:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from mosaik._system.gevent import Latch
 from mosaik.errors import ConfigError, GroupTerminated
+from mosaik.primitives.idempotency_key import IdempotencyKey
 
 if TYPE_CHECKING:
     from mosaik._util.validation import Seconds
@@ -114,7 +115,7 @@ class ThreadGroup:
         command: Command[T],
         *,
         timeout: Seconds | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: IdempotencyKey | None = None,
     ) -> Applied[T]:
         """Do `mosaik.Group.execute`. Unlike a returned command, it is applied once in every run."""
         return self._wait(

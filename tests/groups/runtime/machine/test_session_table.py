@@ -28,6 +28,7 @@ from mosaik.machines import Counter, Machine, command
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import KeyLimits
 from mosaik.primitives.session_header import (
+    NO_SCOPE,
     SessionHeader,
     SessionId,
     SessionOp,
@@ -96,7 +97,7 @@ class Replica:
         epoch: int = 0,
         key: str = "",
     ) -> Any:
-        hashes = key.encode().ljust(16) + size.to_bytes(8) if key else b""
+        hashes = key.encode().ljust(16) + NO_SCOPE + size.to_bytes(8) if key else b""
         header = SessionId(session, epoch).header(first, sequence, hashes)
         return self.apply([header + encode(Notes.add(size))], [self.time_ms])[0]
 
@@ -290,7 +291,7 @@ def test_table_is_not_ahead_of_the_applied_entries_after_a_duplicate(replica: Re
     assert session.last_used == times_ms[len(results) - 1]
 
 
-@pytest.mark.parametrize("key", [b"", bytes(24)])
+@pytest.mark.parametrize("key", [b"", bytes(32)])
 def test_header_round_trips_and_an_invalid_one_is_refused(key: bytes) -> None:
     header = SessionHeader(SessionOp.COMMAND, 7, 5, 2, 3, key)
     entry = seal(EntryKind.COMMAND, 9, 1, 0, SessionId(7, 5).header(2, 3, key) + b"\x05", 0)

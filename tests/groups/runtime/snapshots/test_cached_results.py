@@ -120,7 +120,7 @@ async def test_session_table_is_restored_in_order_of_use(monkeypatch: pytest.Mon
     monkeypatch.setattr(contents, "_BATCH_BYTES", 100)  # Sessions span several chunks.
     table = SessionTable(Counter())
     for index, (session, sequence) in enumerate([(0, 1), (1, 1), (2, 1), (1, 2), (0, 2)], 1):
-        header = SessionHeader(SessionOp.COMMAND, session, 0, 1, sequence, bytes([index]) * 24)
+        header = SessionHeader(SessionOp.COMMAND, session, 0, 1, sequence, bytes([index]) * 32)
         assert table.admit(header, index, 2000) is None
         table.record(header, index, 2000, [index], {})
     expected = table.export()

@@ -122,7 +122,7 @@ class Leader:
 
     def commit_with_key(self, sequence: int, command: Any) -> None:
         """Run and commit a command. All such commands have the same hashes."""
-        header = SessionId(2, 0).header(1, sequence, bytes(24))
+        header = SessionId(2, 0).header(1, sequence, bytes(32))
         payload = header + CommandCodec(self.machine).encode_checked(command)
         self.evaluator.submit([payload], Mock(), is_forwarded=False)
         self.step()

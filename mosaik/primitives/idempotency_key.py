@@ -1,0 +1,60 @@
+"""An idempotency key as a caller passes it, and the hashes by which the group knows it.
+
+A plain key is hashed with BLAKE3. A key with a scope is hashed in BLAKE3's keyed mode, with the hash of the
+scope as the secret. The two modes are separate domains, so no text equals a pair. No separator joins the two
+parts, so two different pairs never become one. These hashes are part of the log format.
+"""
+
+from typing import Final, TypeAlias
+from uuid import UUID
+
+from blake3 import blake3
+
+from mosaik.errors import InvalidIdempotencyKey
+from mosaik.primitives.session_header import KEY_SIZE, NO_SCOPE, SCOPE_SIZE
+
+_Part: TypeAlias = str | int | UUID
+#: A key, or a scope and a key.
+IdempotencyKey: TypeAlias = _Part | tuple[_Part, _Part]
+
+#: The most characters of a key, and of a scope.
+_MAX_LENGTH: Final = 1024
+_MAX_NUMBER: Final = 10 ** (_MAX_LENGTH - 1)
+_REMEDIES: Final = {
+    "key": "Require a key from the caller, or pass idempotency_key=None to use none",
+    "scope": "Pass the caller's id as the scope, or the key without a scope",
+}
+
+
+def hash_key(key: object) -> bytes:
+    """Return the hash of an `IdempotencyKey` and that of its scope, or raise `InvalidIdempotencyKey`."""
+    if not isinstance(key, tuple | list):  # JSON turns a pair into a list.
+        return blake3(_encode(key, "key")).digest(KEY_SIZE) + NO_SCOPE
+    match key:
+        case (scope, within):
+            secret = blake3(_encode(scope, "scope")).digest()
+            return blake3(_encode(within, "key"), key=secret).digest(KEY_SIZE) + secret[:SCOPE_SIZE]
+        case _:
+            raise InvalidIdempotencyKey(
+                "idempotency_key must be a key or the pair (scope, key). Join further parts into one of these"
+            )
+
+
+def _encode(part: object, name: str) -> bytes:
+    """Return the text of a key or a scope in UTF-8. A number or a UUID equals its text."""
+    if isinstance(part, UUID):
+        part = str(part)
+    elif isinstance(part, int) and not isinstance(part, bool) and abs(part) < _MAX_NUMBER:
+        part = str(int(part))
+    if isinstance(part, str) and 0 < len(part) <= _MAX_LENGTH:
+        return part.encode(errors="surrogatepass")
+    if part is None or part == "":
+        problem, remedy = f"is {part!r}", _REMEDIES[name]
+    elif isinstance(part, str):
+        problem, remedy = f"has {len(part):,} characters", "Pass a shorter one, or a hash of it"
+    else:
+        problem, remedy = f"is of type {type(part).__name__}", "Pass its id or its text"
+    raise InvalidIdempotencyKey(
+        f"the {name} in idempotency_key {problem}, but must be a str of 1 to {_MAX_LENGTH:,} "
+        f"characters, an int or a UUID. {remedy}"
+    )
