@@ -29,8 +29,8 @@ from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.data_dir.retired_keys import KeyFloor
-from mosaik.storage.data_dir.rows import delete_rows
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.store.ownership import is_unused
@@ -148,7 +148,7 @@ def rebind_store(
     manifest.rebind(result.old, identity)
     if ref is not None:
         files.discard(old)
-    delete_rows(data_dir, old.group)
+    delete_pages(data_dir, old.group)
     return result
 
 

@@ -21,7 +21,7 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import Keys
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
-from mosaik.storage.data_dir.rows import delete_rows
+from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
 from mosaik.storage.store.maintenance import reset_log
@@ -96,13 +96,13 @@ def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
     if plan.manifest is not None:
         for entry in plan.entries:
             plan.manifest.mark_reset(entry)
-            delete_rows(plan.manifest.data_dir, bytes.fromhex(entry.group))
+            delete_pages(plan.manifest.data_dir, bytes.fromhex(entry.group))
     emptied = {log.group for log in plan.logs}
     yield from ((entry.group, None) for entry in plan.missing if entry.group not in emptied)
 
 
 def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, files: SnapshotFiles) -> None:
-    delete_rows(files.data_dir, bytes.fromhex(log.group))
+    delete_pages(files.data_dir, bytes.fromhex(log.group))
     for entry in Manifest(files.data_dir).entries() if files.data_dir is not None else ():
         if entry.group == log.group and not same_location(entry.url, plan.redacted_url):
             warn(f"the snapshots of group {log.group[:10]} were kept for the log in {entry.url}")

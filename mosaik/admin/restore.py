@@ -80,8 +80,8 @@ from mosaik.storage.backup.format import (
     read_snapshot_chunks,
 )
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.data_dir.retired_keys import KeyFloor
-from mosaik.storage.data_dir.rows import delete_rows
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.data_dir.unrestored import Unrestored, known_groups
 from mosaik.storage.offline import require_file_owner
@@ -229,7 +229,7 @@ def restore_log(
         force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
     warn_if_fenced(header)
     log = begin_log(store, restored)
-    delete_rows(files.data_dir, restored.identity.group)
+    delete_pages(files.data_dir, restored.identity.group)
     if restored.count:
         for run in rewind.runs(backup) if rewind else read_runs(backup, header):
             log.append(run)

@@ -89,7 +89,7 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "state_bytes": ("Size of a KeyValue store.", lambda group: group.state_bytes),
     "quota_bytes": ("Size from which it refuses to grow.", lambda group: group.quota_bytes),
     "row_memory_bytes": ("Memory of a Machine's rows.", lambda group: group.row_memory_bytes),
-    "row_file_bytes": ("Size of its file of rows, or 0.", lambda group: group.row_file_bytes or 0),
+    "page_file_bytes": ("Size of its page file, or 0.", lambda group: group.page_file_bytes or 0),
     "idempotency_keys": ("Idempotency keys remembered.", lambda group: group.idempotency_keys),
     "max_idempotency_keys": (
         "Number from which new ones are refused.",

@@ -95,7 +95,7 @@ class PageFile:
     def write(self, page: bytes) -> bytes:
         """Store a page, and return its extent. Raise `OSError` if the disk refuses it."""
         if not self._is_writable:
-            raise OSError(EBADF, "the file of rows is no longer in use")
+            raise OSError(EBADF, "the page file is no longer in use")
         data = page if self._key is None else self._key.encrypt(page, _CONTEXT)
         block = self._allocate(_order_of(len(data)))
         extent = _POSITION.pack(block, len(data)) + self._checksum(data)
@@ -145,7 +145,7 @@ class PageFile:
 
     def error(self) -> UnreadablePage:
         """Return the error for the `fault`."""
-        message = f"the file of rows {self.path} is corrupt: {self.fault}"
+        message = f"the page file {self.path} is corrupt: {self.fault}"
         remedy = 'The node rebuilds it. If this recurs, check the disk, or set rows = "memory"'
         return UnreadablePage(f"{message}. {remedy}", is_transient=True)
 

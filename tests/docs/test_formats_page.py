@@ -11,7 +11,7 @@ from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.clients import wire as clients
 from mosaik.groups.clients.operator_protocol import OPERATOR_PROTOCOL
 from mosaik.groups.credential import CREDENTIAL_MARK
-from mosaik.groups.runtime.snapshots import contents, row_files
+from mosaik.groups.runtime.snapshots import contents, page_files
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows import store as rows
 from mosaik.primitives import entry, hard_state, membership, peer, run
@@ -57,7 +57,7 @@ def test_page_has_the_number_of_each_stored_format() -> None:
         "Manifest": manifest.FORMAT,
         "Snapshot file": snapshot.VERSION,
         "Snapshot layout": contents.LAYOUT,
-        "Row checkpoint": row_files._FORMAT,
+        "Checkpoint": page_files._FORMAT,
         "Backup": backup.BACKUP_FORMAT,
         "Continuous backup": CONTINUOUS_FORMAT,
         "Recovery plan": plan._VERSION,

@@ -14,9 +14,9 @@ __all__ = ["check_erased", "check_stored", "purge"]
 
 
 def check_stored(cluster: Cluster) -> None:
-    """Check that the search finds the marked value in each member's file of rows."""
+    """Check that the search finds the marked value in each member's page file."""
     for node in cluster:
-        assert holders(node.data_dir / "rows"), f"the rows of {node.name} are not on disk"
+        assert holders(node.data_dir / "pages"), f"the rows of {node.name} are not on disk"
 
 
 def check_erased(cluster: Cluster) -> None:

@@ -50,7 +50,7 @@ _FAULT_SECONDS: Final = (0.2, 6.0)
 #: The rounds from one purge to the next. It is coprime to the cycle of ten faults, so it meets them all.
 _PURGE_PERIOD: Final = 3
 _ROW_MEMORY: Final = 128 << 10
-#: Each purge replaces the file of rows, so no trend would show pages that are never used again.
+#: Each purge replaces the page file, so no trend would show pages that are never used again.
 _MAX_ROWS_MIB: Final = 4
 _READ_LEASE: Final = 0.5
 _ROUND_TIMEOUT: Final = 3 * TIMEOUT
@@ -225,7 +225,7 @@ class Run:
         scan = Scan(*_events(node, "scan")[-1]["scan"])
         self._workload.rows.check(node.name, scan, self._counts["backfills"])
         self._counts["rows compared"] += scan.rows
-        size = measure(node.process.pid, node.data_dir / "rows").disk
+        size = measure(node.process.pid, node.data_dir / "pages").disk
         assert size < _MAX_ROWS_MIB, f"the rows of {node.name} take {size:.1f} MiB"
 
     async def _wait_for_recovery(self) -> None:

@@ -120,7 +120,7 @@ async def check_large_tables(data_dir: Path, rows: RowPlace) -> None:
     """Assert that the node has what was recorded, and completes the work that it had begun."""
     async with _running(data_dir, rows) as group:
         report = await group.inspect()
-        assert ("rows_resumed" in [each.kind for each in report.events]) == (rows == "file")
+        assert ("pages_resumed" in [each.kind for each in report.events]) == (rows == "file")
         assert not report.pending_changes
         assert [each.done for each in report.sweeps] == [_OBSTACLE] * len(_STAGES)
         (periodic,) = await group.tasks.list(function="audit")

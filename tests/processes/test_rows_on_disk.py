@@ -1,4 +1,4 @@
-"""Three real members equal a model through kills and damage to their files of rows."""
+"""Three real members equal a model through kills and damage to their page files."""
 
 import asyncio
 import shutil
@@ -62,7 +62,7 @@ async def test_members_equal_a_model_through_kills_and_damage(tmp_path: Path) ->
             await node.start()
             await write_and_compare()
 
-            earlier = {path: path.read_bytes() for path in node.data_dir.glob("rows/*/*/pages")}
+            earlier = {path: path.read_bytes() for path in node.data_dir.glob("pages/*/*/pages")}
             await write_and_compare()
             await node.kill()
             for path in filter(Path.exists, earlier):
@@ -70,7 +70,7 @@ async def test_members_equal_a_model_through_kills_and_damage(tmp_path: Path) ->
             await node.start()
             await write_and_compare()
 
-        shutil.rmtree(plain.data_dir / "rows", ignore_errors=True)
+        shutil.rmtree(plain.data_dir / "pages", ignore_errors=True)
         await write_and_compare()
         await plain.kill()
         await write(60)
@@ -89,8 +89,8 @@ async def test_members_equal_a_model_through_kills_and_damage(tmp_path: Path) ->
         digests.add(newest.digest)
     assert len(digests) == len({each.index for each in reports}) < 3
     logs = "".join(path.read_text() for path in tmp_path.glob("*.log"))
-    assert logs.count("the file of rows is corrupt") >= 2
-    assert "resumed the file of rows" in logs
+    assert logs.count("the page file is corrupt") >= 2
+    assert "resumed the page file" in logs
     assert "differ at index" not in logs
     files = filter(Path.is_file, encrypted.data_dir.rglob("*"))
     assert not any(b"SECRET" in path.read_bytes() for path in files)

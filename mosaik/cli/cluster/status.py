@@ -168,7 +168,7 @@ def format_sweep(sweep: SweepReport) -> str:
 
 
 def _format_rows(report: GroupReport) -> list[str]:
-    memory, file = report.row_memory_bytes or 0, report.row_file_bytes
+    memory, file = report.row_memory_bytes or 0, report.page_file_bytes
     if file is None:
         return [f"rows: {memory / _MIB:,.1f} MiB in memory"] if memory >= _MIB else []
     return [f"rows: {memory / _MIB:,.1f} MiB in memory, {file / _MIB:,.1f} MiB on disk"]

@@ -86,6 +86,7 @@ from mosaik.groups.runtime.reset_advice import advise_reset
 from mosaik.groups.runtime.rotation import RetiredKeys
 from mosaik.groups.runtime.shared_server import watch_shared_server
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.page_files import PageFiles, choose_directory
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.rescue import needs_rescue, rescue_state, save_as_precaution
 from mosaik.groups.runtime.snapshots.resume import (
@@ -94,7 +95,6 @@ from mosaik.groups.runtime.snapshots.resume import (
     may_be_durable,
     read_last_applied,
 )
-from mosaik.groups.runtime.snapshots.row_files import RowFiles, choose_directory
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
@@ -161,7 +161,7 @@ class RunningGroup:
         self.storage = storage
         self.policy = policy
         self._row_storage = row_storage
-        self.row_files: RowFiles | None = None
+        self.page_files: PageFiles | None = None
         """Set at the start, if the rows of a `Machine` are kept in a file."""
         #: The snapshots, once the log has been opened. None if the node has no snapshot store.
         self._archive: SnapshotArchive | None = None
@@ -373,7 +373,7 @@ class RunningGroup:
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
-            await self._start_row_files(opened)
+            await self._start_page_files(opened)
             self.is_volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             parameters = replace(parameters, zone=self.node.zone)
@@ -477,12 +477,12 @@ class RunningGroup:
             message = "%s: rebuilding the state machine, which has applied index %d, because %s"
             log.warning(message, self.config, last.index, found)
 
-    async def _start_row_files(self, opened: OpenedLog) -> None:
+    async def _start_page_files(self, opened: OpenedLog) -> None:
         paging, chosen = self.host.kind.paging, self._row_storage
-        if paging is None or self._served or self.row_files is not None:
+        if paging is None or self._served or self.page_files is not None:
             return
         if root := await choose_directory(self.port, chosen, self.node.data_dir, opened):
-            self.row_files = RowFiles(
+            self.page_files = PageFiles(
                 self.port,
                 self.host,
                 self.snapshots,
@@ -492,7 +492,7 @@ class RunningGroup:
                 memory=chosen.memory,
                 reopen=self.release_store,
             )
-            await self.row_files.start(opened)
+            await self.page_files.start(opened)
 
     def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
         if self._archive is None:
@@ -618,8 +618,8 @@ class RunningGroup:
         await self.guard.stop()
         await self.retired_keys.save()
         await self._rescue_state()
-        if self.row_files is not None:
-            await self.row_files.close(delete=self._log_deleted)
+        if self.page_files is not None:
+            await self.page_files.close(delete=self._log_deleted)
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later join would delete them.
         if self._archive is not None and self.policy.store is None:

@@ -350,9 +350,9 @@ CATALOG: Final = {
         "The snapshot store has not answered for {seconds:g} s, so the log keeps growing.",
         "Check its volume, or its server and the link to it. The node continues when the call returns.",
     ),
-    "rows_not_written": (
+    "pages_not_written": (
         "warning",
-        "The file of rows cannot be written ({error}), so changed rows stay in memory beyond row_memory.",
+        "The page file cannot be written ({error}), so changed rows stay in memory beyond row_memory.",
         "Free some space in the data directory, or check its disk. The node continues by itself.",
     ),
     "safe_mode": (
@@ -469,7 +469,7 @@ def find_problems(
         found += _group_problems(running, view, report)
         if tasks is not None and report.online:  # Otherwise its tasks are those of the past.
             found += _task_problems(tasks, is_leader=view.is_leader)
-    size = report.row_memory_bytes if report.row_file_bytes is None else None
+    size = report.row_memory_bytes if report.page_file_bytes is None else None
     if size and (limit := memory_limit()) and size > _LARGE_SHARE * limit:
         found.append(problem("state_large", size=size >> 20, limit=limit >> 20))
     if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
@@ -572,8 +572,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_stalled", seconds=STALL_TIMEOUT)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
-    if running.row_files is not None and running.row_files.file.write_error:
-        yield problem("rows_not_written", error=running.row_files.file.write_error)
+    if running.page_files is not None and running.page_files.file.write_error:
+        yield problem("pages_not_written", error=running.page_files.file.write_error)
     if running.state.has_outdated_code:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)

@@ -213,7 +213,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             while a snapshot is restored.
         row_memory_bytes: The estimated memory that the rows of a `Machine` and their decoded values take.
             None for another machine, and while a snapshot is restored.
-        row_file_bytes: The size of the file of rows, or None if this node keeps them all in memory.
+        page_file_bytes: The size of the page file, or None if this node keeps them all in memory.
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
@@ -274,6 +274,6 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[Problem, ...] = ()
     sweeps: tuple[SweepReport, ...] = ()
     row_memory_bytes: int | None = None
-    row_file_bytes: int | None = None
+    page_file_bytes: int | None = None
     expiries: tuple[ExpiryReport, ...] = ()
     backup: BackupReport | None = None

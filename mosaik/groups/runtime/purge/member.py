@@ -34,8 +34,8 @@ from mosaik.groups.runtime.machine.purge_record import (
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.page_files import PageFiles
 from mosaik.groups.runtime.snapshots.resume import may_be_durable
-from mosaik.groups.runtime.snapshots.row_files import RowFiles
 from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.state_machine.protocol.state_machine import internals_of
@@ -74,7 +74,7 @@ class _Group(Protocol):
     snapshots: SnapshotManager
     mesh: Mesh
     opened: OpenedLog | None
-    row_files: RowFiles | None
+    page_files: PageFiles | None
     shipper: "Shipper | None"
 
     @property
@@ -263,11 +263,11 @@ class Purger:
             await asyncio.sleep(POLL)
 
     async def _rebuild_rows(self, index: int) -> None:
-        if (files := self._group.row_files) is None:
+        if (files := self._group.page_files) is None:
             return
         if self._group.snapshots.restored_index < index:
             self._port.is_reopen_planned = True
-            files.rebuild(PlannedReopen("the file of rows is being rebuilt for a purge"))
+            files.rebuild(PlannedReopen("the page file is being rebuilt for a purge"))
         while self._applier.is_rebuilding:  # noqa: ASYNC110 - see `POLL`
             await asyncio.sleep(POLL)
         self._port.is_reopen_planned = False

@@ -1,7 +1,7 @@
 """The limit on the time for which a command or a query may hold the event loop.
 
 It counts the thread's CPU time, so a busy or paused host fails no command. Full garbage collections are left
-out, because their length depends on the rest of the process. Waiting for the file of rows counts too, because
+out, because their length depends on the rest of the process. Waiting for the page file counts too, because
 a scan may spend nearly all its time on that.
 """
 

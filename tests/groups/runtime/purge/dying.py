@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from mosaik.groups.runtime.purge.member import Purger
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.page_files import PageFiles
 from mosaik.groups.runtime.snapshots.restore import Restorer
-from mosaik.groups.runtime.snapshots.row_files import RowFiles
 from mosaik.storage.backends.lmdb import engine
 from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -24,7 +24,7 @@ STEPS: Final[dict[str, tuple[object, str, tuple[str, ...]]]] = {
     "pruned": (FileSnapshotStore, "delete", BACKENDS),
     "deleted": (Purger, "_hand_over", BACKENDS),
     "rows dropped": (Restorer, "restore", ("sqlite",)),
-    "rows restored": (RowFiles, "delete_unused", ("sqlite",)),
+    "rows restored": (PageFiles, "delete_unused", ("sqlite",)),
     "trimmed": (EngineStore, "rewrite", BACKENDS),
     "vacuumed": (SqliteEngine, "sync", ("sqlite",)),
     "copying": (engine, "copy_engine", ("lmdb",)),

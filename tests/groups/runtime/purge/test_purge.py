@@ -23,7 +23,7 @@ from mosaik.groups.runtime.machine.purge_record import (
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.purge.member import Purger
 from mosaik.groups.runtime.purge.progress import report_purge
-from mosaik.groups.runtime.snapshots.row_files import RowFiles
+from mosaik.groups.runtime.snapshots.page_files import PageFiles
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value.ranges import Range
 from mosaik.primitives.encryption import EncryptionKey
@@ -94,7 +94,7 @@ class Nodes:
         for group in self.groups.values():
             await group.query(People.totals())
             await group.snapshot()
-            if (files := group._running.row_files) is not None:
+            if (files := group._running.page_files) is not None:
                 await files._job
         # Without a session, so that the first command's result stays cached.
         await first._running.requests.execute(People.erase(MARK))
@@ -166,7 +166,7 @@ BUGS = {
     "events stay": edits(MachineHost._on_purge_step, "history.revision + 1", "0"),
     "results of keys stay": edits(KeyRecord.after_purge, "self.index < index", "False"),
     "results of sessions stay": edits(SessionTable._apply_purge, "len(session.results)", "0"),
-    "pages stay": skips(RowFiles.rebuild),
+    "pages stay": skips(PageFiles.rebuild),
     "free space stays": skips(EngineStore.rewrite),
 }
 
@@ -186,14 +186,14 @@ async def test_query_waits_while_rows_are_rebuilt(
 ) -> None:
     group = await nodes.start("sqlite")
     await group.execute(People.add())
-    rebuild, queries = RowFiles.rebuild, list[Any]()
+    rebuild, queries = PageFiles.rebuild, list[Any]()
 
     def rebuild_between_queries(*arguments: Any) -> None:
         queries.append(asyncio.ensure_future(group.query(People.totals())))
         rebuild(*arguments)
         queries.append(asyncio.ensure_future(group.query(People.totals())))
 
-    monkeypatch.setattr(RowFiles, "rebuild", rebuild_between_queries)
+    monkeypatch.setattr(PageFiles, "rebuild", rebuild_between_queries)
     await group.purge()
     assert await asyncio.gather(*queries) == [(1, 0), (1, 0)]
 

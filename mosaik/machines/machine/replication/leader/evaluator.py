@@ -35,7 +35,7 @@ commit. Its `Budget` fails it earlier. That cannot interrupt a sleep or a loop t
 node also remembers the command, and fails it without running if it comes again.
 
 **An unreadable page is this node's fault**, and must not be logged as that of a command, a migration or a
-row. From then on nothing is proposed or reported, and the leadership ends; see `RowFiles`.
+row. From then on nothing is proposed or reported, and the leadership ends; see `PageFiles`.
 
 **Migrations** take the place of the tip, and commands wait for them; see `migration`.
 """

@@ -24,8 +24,8 @@ from mosaik.errors import (
     QueryOffline,
     TimeLimitExceeded,
 )
-from mosaik.groups.runtime.snapshots import row_files
-from mosaik.groups.runtime.snapshots.row_files import RowFiles
+from mosaik.groups.runtime.snapshots import page_files
+from mosaik.groups.runtime.snapshots.page_files import PageFiles
 from mosaik.groups.status import problems
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -47,7 +47,7 @@ class Node:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.rows = directory / "rows"
+        self.pages = directory / "pages"
         self.model = Shop()
         self.network: Network | None = None
 
@@ -79,13 +79,13 @@ class Node:
             self.model.step()
 
     async def checkpoint(self) -> None:
-        files = self.group._running.row_files
+        files = self.group._running.page_files
         files.want_checkpoint()
         await files._job
 
     def corrupt_and_report_late(self) -> None:
         """Let the leader go on for a while after the fault, so that only its own checks protect it."""
-        file, loop = self.group._running.row_files.file, self.group._running._loop
+        file, loop = self.group._running.page_files.file, self.group._running._loop
         file.on_fault = partial(loop.call_soon_threadsafe, loop.call_later, 0.5, file.on_fault)
         flip_bits(self.directory)
 
@@ -93,7 +93,7 @@ class Node:
         """Check the state, and what has happened to the file since the start."""
         assert await self.group.query(Shop.digest()) == self.model.digest()
         kinds = [each.kind for each in (await self.group.inspect()).events]
-        assert [each for each in kinds if each.startswith("rows_")] == [*events]
+        assert [each for each in kinds if each.startswith("pages_")] == [*events]
 
     async def problems(self) -> list[str]:
         return [each.code for each in (await self.group.inspect()).problems]
@@ -114,7 +114,7 @@ async def test_deleted_directory_loses_nothing(node: Node) -> None:
     await node.write(2)
     assert not (await node.group.inspect()).log.pruned_index
     await node.stop()
-    shutil.rmtree(node.rows)
+    shutil.rmtree(node.pages)
     await node.start()
     await node.compare()
 
@@ -130,28 +130,28 @@ async def test_checkpoint_of_another_history_is_deleted(node: Node) -> None:
     other = node.directory.rename(node.directory.with_name("other"))
     copy.rename(node.directory)
     await node.start("memory")
-    assert not [*node.rows.iterdir()]
+    assert not [*node.pages.iterdir()]
     await node.group.execute(Shop.visit_all())
     await node.stop()
-    shutil.copytree(other / "rows", node.rows, dirs_exist_ok=True)
+    shutil.copytree(other / "pages", node.pages, dirs_exist_ok=True)
     await node.start()
     await node.compare()
-    assert not [*node.rows.rglob("*.snap")]
+    assert not [*node.pages.rglob("*.snap")]
 
 
 async def test_checkpoint_outlives_later_writes(node: Node) -> None:
     await node.checkpoint()
     await node.write(10)
     await node.start()
-    await node.compare("rows_resumed")
+    await node.compare("pages_resumed")
 
 
 async def test_checkpoint_outlives_a_power_loss(node: Node) -> None:
-    [path] = node.rows.rglob("pages")
+    [path] = node.pages.rglob("pages")
     synced = [b""]
 
     def sync(_descriptor: int) -> None:
-        assert not [*node.rows.rglob("*.snap")]
+        assert not [*node.pages.rglob("*.snap")]
         synced.append(path.read_bytes())
 
     with pytest.MonkeyPatch.context() as patch:
@@ -160,7 +160,7 @@ async def test_checkpoint_outlives_a_power_loss(node: Node) -> None:
     await node.stop()
     path.write_bytes(synced[-1])
     await node.start()
-    await node.compare("rows_resumed")
+    await node.compare("pages_resumed")
 
 
 async def test_command_that_swallows_a_bad_page_runs_again(node: Node) -> None:
@@ -168,9 +168,9 @@ async def test_command_that_swallows_a_bad_page_runs_again(node: Node) -> None:
     await node.write(2)
     node.corrupt_and_report_late()
     await node.write(3)
-    await node.compare("rows_corrupt")
+    await node.compare("pages_corrupt")
     assert not (await node.group.inspect()).activity.counters.commands_failed
-    await until(lambda: len([*node.rows.glob("*/*")]) == 1)
+    await until(lambda: len([*node.pages.glob("*/*")]) == 1)
 
 
 @pytest.mark.slow
@@ -186,7 +186,7 @@ async def test_bad_page_during_the_replay_is_rebuilt(node: Node) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(RunnerPaging, "resume", resume_and_corrupt)
         await node.start()
-    await node.compare("rows_resumed", "rows_corrupt")
+    await node.compare("pages_resumed", "pages_corrupt")
 
 
 async def test_query_that_swallows_a_bad_page_is_refused(node: Node) -> None:
@@ -194,7 +194,7 @@ async def test_query_that_swallows_a_bad_page_is_refused(node: Node) -> None:
     with pytest.raises(QueryOffline, match="rebuilding its rows"):
         await node.group.query(Shop.digest())
     await node.group.when().online()
-    await node.compare("rows_corrupt")
+    await node.compare("pages_corrupt")
 
 
 async def test_weak_query_sees_no_earlier_state_during_a_rebuild(node: Node) -> None:
@@ -218,7 +218,7 @@ async def test_migration_that_swallows_a_bad_page_runs_again(node: Node) -> None
     await node.start(cls=Migrating)
     await until(lambda: node.group.machine_version == 2)
     assert node.machine.visited == len(node.model.orders)
-    await node.compare("rows_corrupt")
+    await node.compare("pages_corrupt")
 
 
 BUGS: dict[Any, Change] = {
@@ -226,23 +226,23 @@ BUGS: dict[Any, Change] = {
         Evaluator._must_wait, "pool.file.fault", "False"
     ),
     test_deleted_directory_loses_nothing: edits(
-        RowFiles._take,
+        PageFiles._take,
         "self._last_size = capture.size",
         "self._snapshots._compact(checkpoint, last.index)",
     ),
     test_checkpoint_of_another_history_is_deleted: edits(
-        row_files._require_of_log, "!= last.checksum", "== 0"
+        page_files._require_of_log, "!= last.checksum", "== 0"
     ),
-    test_checkpoint_outlives_later_writes: edits(RowFiles._pin, "self._pins, pins", "pins, []"),
+    test_checkpoint_outlives_later_writes: edits(PageFiles._pin, "self._pins, pins", "pins, []"),
     test_checkpoint_outlives_a_power_loss: skips(PageFile.sync),
     test_command_that_swallows_a_bad_page_runs_again: edits(
         Tip._run, "self._pool.require_intact()", "pass"
     ),
     test_query_that_swallows_a_bad_page_is_refused: edits(
-        Runner.query, "self.rows.pool.require_intact()", "pass"
+        Runner.query, "self.pages.pool.require_intact()", "pass"
     ),
     test_weak_query_sees_no_earlier_state_during_a_rebuild: edits(
-        RowFiles.rebuild, "= max(", "= min("
+        PageFiles.rebuild, "= max(", "= min("
     ),
 }
 
@@ -266,9 +266,9 @@ async def test_restart_after_a_snapshot_reads_only_the_pages_of_a_dict(
     monkeypatch.setattr(page_file, "read_at", read := Mock(wraps=vars(page_file)["read_at"]))
     await node.start()
     assert read.call_count == len(node.machine._mosaik_runner.rows.collections["recent"]._leaves)
-    await node.compare("rows_resumed")
+    await node.compare("pages_resumed")
     report = await node.group.inspect()
-    assert 0 < report.row_memory_bytes <= MIN_ROW_MEMORY < report.row_file_bytes
+    assert 0 < report.row_memory_bytes <= MIN_ROW_MEMORY < report.page_file_bytes
 
 
 async def test_backfill_events_and_keys_continue_from_a_checkpoint(node: Node) -> None:
@@ -279,7 +279,7 @@ async def test_backfill_events_and_keys_continue_from_a_checkpoint(node: Node) -
     await node.group.execute(Shop.visit_all(), idempotency_key="once")
     await until(lambda: node.machine.visited == len(node.model.recent))
     assert node.machine.event_revision == 1
-    await node.compare("rows_resumed")
+    await node.compare("pages_resumed")
 
 
 async def test_new_encryption_key_replaces_the_file(node: Node) -> None:
@@ -289,13 +289,13 @@ async def test_new_encryption_key_replaces_the_file(node: Node) -> None:
     await node.start(encryption_key=old)
     await node.write(20)
     await node.checkpoint()
-    [before] = node.rows.rglob("pages")
+    [before] = node.pages.rglob("pages")
     assert b"SECRET" not in before.read_bytes()
     await node.start(encryption_key=new, previous_encryption_keys=[old])
     assert not before.exists()
     await node.checkpoint()
     await node.start(encryption_key=new)
-    await node.compare("rows_resumed")
+    await node.compare("pages_resumed")
 
 
 async def test_full_disk_is_reported_and_fails_no_command(node: Node) -> None:
@@ -304,9 +304,9 @@ async def test_full_disk_is_reported_and_fails_no_command(node: Node) -> None:
         patch.setattr(page_file, "write_at", Mock(side_effect=full))
         await node.write(3)
         await node.checkpoint()
-        assert "rows_not_written" in await node.problems()
+        assert "pages_not_written" in await node.problems()
     await node.write(3)
-    assert "rows_not_written" not in await node.problems()
+    assert "pages_not_written" not in await node.problems()
     await node.compare()
 
 
@@ -326,8 +326,8 @@ async def test_query_that_waits_for_a_slow_disk_meets_its_time_limit(
 
 
 async def test_corrupt_file_that_is_still_open_takes_no_room(node: Node) -> None:
-    [path] = node.rows.rglob("pages")
-    file = node.group._running.row_files.file
+    [path] = node.pages.rglob("pages")
+    file = node.group._running.page_files.file
     flip_bits(node.directory)
     with suppress(QueryOffline):
         await node.group.query(Shop.digest())
@@ -355,7 +355,7 @@ async def test_leader_that_replays_its_log_after_a_bad_page_hands_over(
 async def test_reset_deletes_the_directory(node: Node) -> None:
     await node.stop()
     await asyncio.to_thread(lambda: [*apply_reset(plan_reset("sqlite", data_dir=node.directory))])
-    assert not [*node.rows.iterdir()]
+    assert not [*node.pages.iterdir()]
 
 
 async def test_status_advises_the_file_for_a_large_state(

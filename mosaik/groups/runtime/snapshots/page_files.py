@@ -1,4 +1,4 @@
-"""`RowFiles`: the file for the rows of a `Machine`, and the checkpoints that spare a start reading it.
+"""`PageFiles`: the file for the rows of a `Machine`, and the checkpoints that spare a start reading it.
 
 Theory of operation
 -------------------
@@ -44,7 +44,7 @@ from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.storage.data_dir.rows import delete_rows, rows_directory
+from mosaik.storage.data_dir.pages import delete_pages, pages_directory
 from mosaik.storage.page_file import PageFile
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
@@ -77,13 +77,13 @@ async def choose_directory(
     elif storage.kind == "file":
         if data_dir is None:
             raise ConfigError('rows = "file" needs a data directory; give the node a data_dir')
-        return rows_directory(data_dir, port.config.group_id)
+        return pages_directory(data_dir, port.config.group_id)
     if data_dir is not None:
-        await run_io(data_dir, partial(delete_rows, data_dir, port.config.group_id))
+        await run_io(data_dir, partial(delete_pages, data_dir, port.config.group_id))
     return None
 
 
-class RowFiles:
+class PageFiles:
     """The directories of one group below ``root``. ``reopen`` reports a failure of storage.
 
     Attributes:
@@ -152,10 +152,10 @@ class RowFiles:
         self._start_job()
 
     def _on_fault(self, file: PageFile) -> None:
-        if file is not self.file or self._snapshots.row_files is not self:
+        if file is not self.file or self._snapshots.page_files is not self:
             return
         error = file.error()
-        self._port.activity.record("rows_corrupt", "the file of rows is corrupt", logging.ERROR)
+        self._port.activity.record("pages_corrupt", "the page file is corrupt", logging.ERROR)
         self._corrupt.append(file)
         self.rebuild(error)
 
@@ -178,7 +178,7 @@ class RowFiles:
 
     async def close(self, *, delete: bool) -> None:
         """Finish the checkpoint that is being written. The machine's rows stay readable."""
-        self._snapshots.row_files = None
+        self._snapshots.page_files = None
         if self._job is not None:
             await asyncio.wait([self._job])
         self.file.retire()
@@ -196,7 +196,7 @@ class RowFiles:
             point = await self._load(opened)
         except (MosaikError, OSError) as error:
             log.warning(
-                "%s: rebuilding the file of rows: %s", self._port.name, error.__cause__ or error
+                "%s: rebuilding the page file: %s", self._port.name, error.__cause__ or error
             )
         if point is None or self.file.fault:
             await self._delete(self._root)
@@ -204,9 +204,9 @@ class RowFiles:
         else:
             self._snapshots.resume_machine(point, opened.recovered.snapshot)
             self._last_index, self._last_bytes = point.last.index, self._applier.applied_bytes
-            message = f"resumed the file of rows at index {point.last.index}"
-            self._port.activity.record("rows_resumed", message, index=point.last.index)
-        self._snapshots.row_files = self
+            message = f"resumed the page file at index {point.last.index}"
+            self._port.activity.record("pages_resumed", message, index=point.last.index)
+        self._snapshots.page_files = self
 
     async def _load(self, opened: OpenedLog) -> ResumePoint | None:
         if len(directories := await self._directories()) != 1:
