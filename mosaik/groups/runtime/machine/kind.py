@@ -112,6 +112,10 @@ class Leader(Protocol):
         """Append valid commands. ``reply`` gets one answer for each part of them, in order."""
         ...
 
+    def on_client_commands(self) -> None:
+        """Note that the next commands include those of clients. This affects speed only."""
+        ...
+
     def prepare_for(self, record: MachineRecord) -> Obstacle | None:
         """Start or continue the work that precedes a record while commands go on, and end any other.
 

@@ -34,6 +34,9 @@ class ReplayLeader:
         token = self._port.expect(reply)
         self._port.inbox.append(Submit(token, payloads, is_forwarded=is_forwarded))
 
+    def on_client_commands(self) -> None:
+        pass
+
     def prepare_for(self, record: MachineRecord) -> None:
         return None
 

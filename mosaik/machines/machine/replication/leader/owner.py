@@ -64,6 +64,7 @@ class MachineLeader:
         )
         self._readiness = Readiness(port, runner, applier)
         self._gathering = Gathering()
+        self._has_client_commands = False
         self._resigned_term = 0
         self._owes_pause = False
         self._paused_until = -inf
@@ -72,6 +73,9 @@ class MachineLeader:
         self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
     ) -> None:
         self.evaluator.submit(payloads, reply, is_forwarded=is_forwarded)
+
+    def on_client_commands(self) -> None:
+        self._has_client_commands = True
 
     def prepare_for(self, record: MachineRecord) -> Obstacle | None:
         return self._readiness.prepare_for(record)
@@ -113,7 +117,8 @@ class MachineLeader:
         proposal = self.evaluator.step(position, now, self._port.settings)
         if proposal is None:
             return None
-        if proposal.is_forwarded:
+        if proposal.is_forwarded or self._has_client_commands:
+            self._has_client_commands = False
             view = core.view
             uncommitted = view.last_index - view.commit_index + len(proposal.payloads)
             expected = min(uncommitted, len(view.configuration.voters))
