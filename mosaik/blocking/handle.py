@@ -74,7 +74,8 @@ class Handle(Generic[A_co]):
         return current() not in self._wrapped
 
     def _unwrap(self) -> A_co:
-        if self._is_inherited:
+        process = current()
+        if process not in self._wrapped:
             if self._recreate is None:
                 raise ConfigError(
                     f"this {type(self).__name__} was opened or closed before a fork, and belongs to "
@@ -84,8 +85,8 @@ class Handle(Generic[A_co]):
                     "and use a Client, which works on both sides of a fork"
                 )
             # If two threads get here, both use the first object. The other has no resources yet.
-            self._wrapped.setdefault(current(), self._recreate())
-        return self._wrapped[current()]
+            self._wrapped.setdefault(process, self._recreate())
+        return self._wrapped[process]
 
     def _request_timeout(self, failure: Failure) -> float | None:
         """Return the seconds for which the object tries a request of this kind, or None."""

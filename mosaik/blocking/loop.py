@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 The asynchronous objects live on one event loop, in a daemon thread that the first call starts. A call
-becomes a task there, and the caller waits on a lock. Heartbeats and lease renewals therefore continue
+becomes a task or a future there, and the caller waits on a lock. Heartbeats and lease renewals therefore continue
 whatever the caller's thread does. The loop is uvloop's if that is installed.
 
 *Interruption.* A signal handler can raise in the waiting thread at any moment. The task is then
@@ -42,7 +42,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import suppress
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
@@ -87,7 +87,7 @@ class LoopThread:
         self._ended: Final = Latch()
         self._starting: Final = native_rlock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._tasks: Final[set[asyncio.Task[Any]]] = set()
+        self._tasks: Final[set[asyncio.Future[Any]]] = set()
         self._starvation: Final = StarvationWatch(self._tasks, self.at_exit)
         self._is_exiting = False
         self._crash: BaseException | None = None
@@ -109,7 +109,7 @@ class LoopThread:
                 daemon thread gets `SystemExit` instead, if the process lasts that long.
         """
         self._start()
-        call = _Call(work, self.spawn)
+        call = _Call(work, self._follow)
         try:
             self.call_soon(call.start)
             is_finished = self._wait(call.finished, limit)
@@ -137,7 +137,7 @@ class LoopThread:
         if self._is_exiting:
             return True
         self._start()
-        call = _Call(work, asyncio.create_task)
+        call = _Call(work, asyncio.ensure_future)
         self.call_soon(call.start)
         if not self._wait(call.finished, Limit(timeout)):
             return False
@@ -198,13 +198,19 @@ class LoopThread:
             with suppress(Exception):
                 await call.abandon(undo)
 
-        cleanup = _Call(abandon, asyncio.create_task)
+        cleanup = _Call(abandon, asyncio.ensure_future)
         self.call_soon(cleanup.start)
         return cleanup.finished
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the interpreter exits. Call this on the loop."""
         task = asyncio.create_task(work)
+        self._follow(task)
+        return task
+
+    def _follow(self, work: Awaitable[T]) -> asyncio.Future[T]:
+        """Do `spawn` for any awaitable. A future needs no task, which saves two turns of the loop."""
+        task = asyncio.ensure_future(work, loop=self._loop)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         self._starvation.start()
@@ -288,11 +294,11 @@ class _Call(Generic[T]):
     def __init__(
         self,
         work: Callable[[], Awaitable[T]],
-        spawn: Callable[[Coroutine[Any, Any, T]], asyncio.Task[T]],
+        spawn: Callable[[Awaitable[T]], asyncio.Future[T]],
     ) -> None:
         self._work = work
         self._spawn = spawn
-        self.task: asyncio.Task[T] | None = None
+        self.task: asyncio.Future[T] | None = None
         self.finished: Final = Latch()
         self._claim: Final = unpatched(_thread, "allocate_lock")()
 
@@ -302,11 +308,11 @@ class _Call(Generic[T]):
 
     def start(self) -> None:
         if self.claim():
-            self.task = self._spawn(self._perform())
+            try:
+                self.task = self._spawn(self._work())
+            except BaseException as error:  # noqa: BLE001 - the caller receives the error
+                self.task = self._spawn(_raise(error))
             self.task.add_done_callback(lambda _: self.finished.set())
-
-    async def _perform(self) -> T:
-        return await self._work()
 
     async def abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
         if self.task is not None:
@@ -316,11 +322,15 @@ class _Call(Generic[T]):
                 await undo(self.task.result())
 
 
-async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:
+async def _raise(error: BaseException) -> Any:
+    raise error
+
+
+async def _cancel(tasks: Collection[asyncio.Future[Any]]) -> None:
     for task in tasks:
         task.cancel()
-    if tasks:
-        await asyncio.wait(tasks)
+    if running := [task for task in tasks if not task.done()]:
+        await asyncio.wait(running)
 
 
 def _cut_off_call() -> NoReturn:

@@ -258,6 +258,13 @@ class Connection(asyncio.Protocol):
         self._schedule()
         return True
 
+    def write_now(self, frame: bytes) -> bool:
+        """Write a small data frame at once. Return False and do nothing if it would have to wait."""
+        if self._out or self._paused or self._closing or self._transport is None:
+            return False
+        self._transport.write(HEADER.pack(len(frame), DATA) + frame)
+        return True
+
     def write(self, whole_frame: bytes) -> None:
         """Queue a frame that already includes its header."""
         self._out.append(whole_frame)

@@ -84,6 +84,14 @@ class BaseLink(ABC):
         return frame
 
     @abstractmethod
+    def send(self, frame: bytes) -> None:
+        """Queue a frame for sending."""
+
+    def send_now(self, frame: bytes) -> None:
+        """Do `send` for a small frame that no other will follow in this iteration of the event loop."""
+        self.send(frame)
+
+    @abstractmethod
     def close(self, code: int = CloseReason.SUCCESS, reason: str = "") -> None:
         """Close the link and send the code and reason to the peer."""
 

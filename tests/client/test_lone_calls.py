@@ -1,11 +1,16 @@
 """A lone call is neither delayed nor batched, and concurrent calls still share frames and rounds."""
 
+import asyncio
 from typing import Any
 
 import pytest
 
-from mosaik import Machine, command, query
+from mosaik import Consistency, Machine, command, query
+from mosaik.groups.clients import service
+from mosaik.groups.clients.lanes import Lanes
+from mosaik.groups.clients.wire import requests_codec
 from mosaik.machines.machine.replication.leader.gathering import Gathering
+from tests.client.member import member
 from tests.client.processes import AnyClient, with_clients
 
 
@@ -41,3 +46,57 @@ def test_leader_waits_for_commands_of_clients_only_if_they_overlap(
         for task in [each.start(write) for each in processes]:
             cluster.finish(task)
     assert any(waits) == (callers > 1)
+
+
+def record_frames(monkeypatch: pytest.MonkeyPatch, client: AnyClient) -> list[int]:
+    """Return a list that gets the number of calls in each frame that a connected client sends."""
+    connection, sizes = client._dispatcher().connection, list[int]()
+    assert connection is not None
+
+    def send(frame: bytes) -> None:
+        sizes.append(sum(len(each.payloads) for each in requests_codec.decode(frame).items))
+        Lanes.send(connection.lanes, frame)
+
+    monkeypatch.setattr(connection.lanes, "send", send)
+    return sizes
+
+
+async def test_lone_call_is_sent_before_it_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with member(Tally()) as node, node.client(Tally()) as client:
+        await client.execute(Tally.add())
+        frames = record_frames(monkeypatch, client)
+        write = client.execute(Tally.add())
+        assert frames == [1]
+        await write
+        read = client.query(Tally.value())
+        assert frames == [1, 1]
+        assert await read == 2
+
+
+async def test_concurrent_callers_and_batches_share_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with member(Tally()) as node, node.client(Tally()) as client:
+        await client.execute(Tally.add())
+        frames = record_frames(monkeypatch, client)
+        await client.execute_many([Tally.add()] * 5)
+        for _ in range(3):
+            await asyncio.gather(*(client.query(Tally.value()) for _ in range(16)))
+        assert frames == [5, 16, 16, 16]
+
+
+@pytest.mark.parametrize(("budget", "needs_slice"), [(60, False), (-1, True)])
+async def test_member_answers_lone_read_without_a_slice_until_its_budget_is_used(
+    monkeypatch: pytest.MonkeyPatch, budget: float, needs_slice: bool
+) -> None:
+    slices, run_slice = list[None](), service.ClientService._run_slice
+
+    def counted(self: service.ClientService) -> None:
+        slices.append(None)
+        run_slice(self)
+
+    monkeypatch.setattr(service, "_REPLY_DELAY", budget)
+    async with member(Tally()) as node, node.client(Tally()) as client:
+        await client.execute(Tally.add())
+        await asyncio.sleep(1)
+        monkeypatch.setattr(service.ClientService, "_run_slice", counted)
+        assert await client.query(Tally.value(), Consistency.WEAK) == 1
+        assert bool(slices) == needs_slice

@@ -44,6 +44,10 @@ class Gathering:
         self._starts.append(len(self._payloads))
         self._payloads += payloads
 
+    @property
+    def has_commands(self) -> bool:
+        return bool(self._payloads)
+
     def submit(self) -> None:
         if payloads := self._payloads:
             report = partial(_distribute, self._parts, self._starts)

@@ -20,6 +20,7 @@ from typing import Final
 from mosaik._util.pacing import Window
 from mosaik.errors import ProtocolViolation
 from mosaik.transport.contract import MAX_FRAME, Link
+from mosaik.transport.link import BaseLink
 
 _HEADER: Final = struct.Struct(">BQ")
 #: The flags: the piece is a whole urgent frame, or none; its frame continues; confirm it at once.
@@ -34,15 +35,24 @@ _MAX_WINDOW: Final = 4 * 1024 * 1024
 class Lanes:
     """One end of the lanes. It takes over the link's ``on_frame``.
 
+    ``clock`` replaces the time of the running event loop.
+
     Attributes:
         heard_at, confirmed_at: The loop time at which a piece last arrived, and last confirmed bytes.
         bulk_at: The loop time at which bulk data last advanced, in either direction.
     """
 
-    def __init__(self, link: Link, on_frame: Callable[[bytes | memoryview], None]) -> None:
+    def __init__(
+        self,
+        link: Link,
+        on_frame: Callable[[bytes | memoryview], None],
+        clock: Callable[[], float] | None = None,
+    ) -> None:
         self._link = link
+        #: An ordinary frame holds all the calls or replies of a turn, so the link need not wait for more.
+        self._send_now = link.send_now if isinstance(link, BaseLink) else link.send
         self._on_frame = on_frame
-        self._clock = asyncio.get_running_loop().time
+        self._clock = clock or asyncio.get_running_loop().time
         self._window = Window(_MIN_WINDOW, _MAX_WINDOW)
         self._queue: deque[memoryview] = deque()
         self._queued = self._sent = self._confirmed = self._received = 0
@@ -66,7 +76,7 @@ class Lanes:
         """Send an ordinary frame. These arrive in order."""
         if not self._queue and self._sent - self._confirmed + len(frame) < _MIN_WINDOW // 4:
             self._sent += len(frame)  # It fits any window, and needs no confirmation.
-            self._link.send(_HEADER.pack(0, self._received) + frame)
+            self._send_now(_HEADER.pack(0, self._received) + frame)
             return
         self._queue.append(memoryview(frame))
         self._queued += len(frame)

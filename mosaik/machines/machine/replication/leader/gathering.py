@@ -1,9 +1,9 @@
 """When the leader waits for the commands of other members and of clients. This affects speed only.
 
 A round of replication costs every member nearly the same for one command as for several. If each member or
-client has one caller, their commands overlap but arrive apart, and each would get its own round. So the leader
-notes how many commands were uncommitted at once, and briefly waits for as many before it runs the next ones.
-The callers then get their results together, and return together.
+client has one caller, their commands overlap but arrive apart, and each would get its own round. So the
+leader notes how many commands were uncommitted at once, and briefly waits for as many before it runs the next
+ones. The callers then get their results together, and return together.
 
 A lone caller overlaps with nobody, and never waits. Nor does a queue with one command for each voter.
 A wait that expires shows that the callers are distant, busy or independent of their results. The leader
