@@ -33,6 +33,7 @@ from bench.groups.on_mosaik import Mosaik
 from bench.groups.rows import DEFAULT_ROWS, ROWS
 from bench.groups.system import System, Workload
 from bench.groups.tables import tables, turn_tables
+from bench.keys import compare as keys
 from bench.report import DOCS, ROOT, Report, write
 from bench.stalls import compare as stalls
 from bench.storage import run as run_storage
@@ -61,7 +62,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
-    parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
+    parser.add_argument("--keys", type=int, default=1_000_000, help="size of `clients` and `keys`")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
@@ -96,7 +97,7 @@ def main(arguments: Sequence[str]) -> int:
         help="a Python with DBOS, for `tasks`",
     )
     parser.add_argument(
-        "--against", help="the commit of `applications`, `versus-etcd` and `records`"
+        "--against", help="the commit of `applications`, `versus-etcd`, `records` and `keys`"
     )
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
@@ -205,6 +206,10 @@ def _indexes(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(indexes.run(8 * options.runs)))
 
 
+def _keys(options: argparse.Namespace) -> Report:
+    return Report.of_tables(keys.run(options.stores[-1], keys=options.keys, commit=options.against))
+
+
 def _clients(options: argparse.Namespace) -> Report:
     storage, runs, seconds = options.stores[-1], options.runs, options.seconds
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
@@ -286,6 +291,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "records": _records,
     "machines": _machines,
     "indexes": _indexes,
+    "keys": _keys,
     "snapshots": _snapshots,
     "clients": _clients,
     "failover": _failover,

@@ -1,0 +1,1 @@
+"""What idempotency keys cost a member: memory, pauses, restarts and CPU time."""
