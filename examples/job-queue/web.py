@@ -36,12 +36,16 @@ class Notification(BaseModel, extra="forbid"):
 @app.post("/jobs", status_code=202)
 async def submit(
     body: Notification,
+    x_user: Annotated[str, Header(min_length=1, max_length=200)],
     idempotency_key: Annotated[str, Header(min_length=1, max_length=200)],
     background: BackgroundTasks,
 ) -> dict[str, int]:
-    """Add a job. A repeat with the same `Idempotency-Key` header adds none, and gets the same id."""
+    """Add a job. A repeat with the same `Idempotency-Key` header adds none, and gets the same id.
+
+    The proxy that authenticates the caller sets `X-User`. Each user has its own keys.
+    """
     command = Jobs.submit(body.channel, body.text, body.priority)
-    applied = await client.execute(command, idempotency_key=idempotency_key)
+    applied = await client.execute(command, idempotency_key=(x_user, idempotency_key))
     background.add_task(drain.delay)  # After the response: the job is safe even if Redis is down.
     return {"id": applied.result}
 

@@ -16,7 +16,7 @@ app = FastAPI(lifespan=member.lifespan, exception_handlers={MosaikError: error_h
 async def place(
     customer: str, new: NewOrder, idempotency_key: Annotated[str, Header(min_length=1)]
 ) -> Order:
-    key = f"{customer}/{idempotency_key}"  # Two customers may choose the same key.
+    key = (customer, idempotency_key)  # Each customer has its own keys, and its own share of them.
     return (await member.group.execute(Shop.place(customer, new), idempotency_key=key)).result
 
 

@@ -24,7 +24,7 @@ class Orders(View):
             new = NewOrder.model_validate_json(request.body)
         except ValueError as error:
             raise BadRequest(error) from error
-        placed = group.execute(Shop.place(customer, new), idempotency_key=f"{customer}/{key}")
+        placed = group.execute(Shop.place(customer, new), idempotency_key=(customer, key))
         return JsonResponse(placed.result.model_dump(), status=201)
 
     def get(self, request: HttpRequest, customer: str) -> JsonResponse:

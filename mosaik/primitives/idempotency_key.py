@@ -20,7 +20,8 @@ IdempotencyKey: TypeAlias = _Part | tuple[_Part, _Part]
 #: The most characters of a key, and of a scope.
 _MAX_LENGTH: Final = 1024
 _MAX_NUMBER: Final = 10 ** (_MAX_LENGTH - 1)
-_REMEDIES: Final = {
+_SHORTEN: Final = "Pass a shorter one, or a hash of it"
+_IF_MISSING: Final = {
     "key": "Require a key from the caller, or pass idempotency_key=None to use none",
     "scope": "Pass the caller's id as the scope, or the key without a scope",
 }
@@ -44,17 +45,21 @@ def _encode(part: object, name: str) -> bytes:
     """Return the text of a key or a scope in UTF-8. A number or a UUID equals its text."""
     if isinstance(part, UUID):
         part = str(part)
-    elif isinstance(part, int) and not isinstance(part, bool) and abs(part) < _MAX_NUMBER:
+    elif isinstance(part, int) and not isinstance(part, bool):
+        if abs(part) >= _MAX_NUMBER:  # `str` refuses a very long number.
+            raise _invalid(name, "has too many digits", _SHORTEN)
         part = str(int(part))
     if isinstance(part, str) and 0 < len(part) <= _MAX_LENGTH:
         return part.encode(errors="surrogatepass")
     if part is None or part == "":
-        problem, remedy = f"is {part!r}", _REMEDIES[name]
-    elif isinstance(part, str):
-        problem, remedy = f"has {len(part):,} characters", "Pass a shorter one, or a hash of it"
-    else:
-        problem, remedy = f"is of type {type(part).__name__}", "Pass its id or its text"
-    raise InvalidIdempotencyKey(
+        raise _invalid(name, f"is {part!r}", _IF_MISSING[name])
+    if isinstance(part, str):
+        raise _invalid(name, f"has {len(part):,} characters", _SHORTEN)
+    raise _invalid(name, f"is of type {type(part).__name__}", "Pass its id or its text")
+
+
+def _invalid(name: str, problem: str, remedy: str) -> InvalidIdempotencyKey:
+    return InvalidIdempotencyKey(
         f"the {name} in idempotency_key {problem}, but must be a str of 1 to {_MAX_LENGTH:,} "
         f"characters, an int or a UUID. {remedy}"
     )

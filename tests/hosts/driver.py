@@ -108,7 +108,7 @@ class Project:
         """Send a request. `cut_off` is a status that counts as a broken connection."""
         with closing(HTTPConnection("127.0.0.1", self.web_port, timeout=TIMEOUT)) as connection:
             try:
-                connection.request("POST", f"/count/{key}")
+                connection.request("POST", f"/count/ann/{key}")
                 response = connection.getresponse()
                 body = response.read()
             except HTTPException as error:

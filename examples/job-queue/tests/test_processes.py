@@ -72,7 +72,8 @@ class Service:
 
     async def post(self, key: str, channel: str = "email", priority: int = 0) -> httpx.Response:
         body = {"channel": channel, "text": key, "priority": priority}
-        return await self.request("POST", "/jobs", json=body, headers={"Idempotency-Key": key})
+        headers = {"X-User": "ann", "Idempotency-Key": key}
+        return await self.request("POST", "/jobs", json=body, headers=headers)
 
     async def submit(self, key: str, channel: str = "email", priority: int = 0) -> int:
         return int((await self.post(key, channel, priority)).raise_for_status().json()["id"])

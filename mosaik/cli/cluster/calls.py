@@ -28,6 +28,7 @@ from mosaik.errors import CommandFailed, VersionNotInForce
 from mosaik.groups.importing import ROW_TIMEOUT
 from mosaik.machines import StateMachine
 from mosaik.primitives.entry import InternalCommand
+from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.state_machine.protocol.calls import name_of
 
 _json_option: Final = click.option(
@@ -61,6 +62,7 @@ async def query(
 @click.argument("arguments", default="{}")
 @_json_option
 @click.option("--idempotency-key", metavar="KEY", help="A repeat with KEY gets the first result.")
+@click.option("--idempotency-scope", metavar="SCOPE", help="The key's scope, such as a customer.")
 @click.option(
     "--rows",
     metavar="FILE",
@@ -78,6 +80,7 @@ async def execute(
     arguments: str,
     as_json: bool,
     idempotency_key: str | None,
+    idempotency_scope: str | None,
     rows: Path | None,
     skip: int,
     keep_going: bool,
@@ -90,6 +93,11 @@ async def execute(
     applied in order, and each is retried for 60 seconds, or for --timeout. If the import stops, it says
     which rows were applied, and how to continue.
     """
+    key: IdempotencyKey | None = idempotency_key
+    if idempotency_scope is not None:
+        if idempotency_key is None:
+            raise click.UsageError("--idempotency-scope needs --idempotency-key")
+        key = (idempotency_scope, idempotency_key)
     if rows is not None:
         if arguments != "{}" or idempotency_key is not None:
             raise click.UsageError("with --rows, leave out ARGUMENTS and --idempotency-key")
@@ -102,7 +110,7 @@ async def execute(
         raise click.UsageError("--skip and --keep-going need --rows")
     command = _build(machine, "execute", name, arguments)
     try:
-        applied = await client.execute(command, idempotency_key=idempotency_key)
+        applied = await client.execute(command, idempotency_key=key)
     except asyncio.CancelledError:
         print_warning(
             "interrupted; the command may still be applied, so check before you repeat it"
