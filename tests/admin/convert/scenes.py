@@ -14,8 +14,8 @@ from typing import Any, Final
 import mosaik
 from mosaik import Client, EncryptionKey, Group, Network
 from mosaik.collections import Cell, Dict, OpenOptions, PriorityQueue, Set, Vec
-from mosaik.errors import CommandFailed, MosaikError
-from mosaik.machines import KeyValue, StateMachine
+from mosaik.errors import CommandFailed, MosaikError, Offline
+from mosaik.machines import Counter, KeyValue, StateMachine
 from mosaik.machines.key_value import Grant, Put
 from tests.admin.convert.machines import (
     ALONE,
@@ -272,6 +272,38 @@ async def in_memory() -> None:
         await group.backup(OUT / "memory.backup")
 
 
+async def keys() -> None:
+    """A table of 10 idempotency keys that fills up. Each key of the credential `web` adds 1."""
+    async with Network(NETWORK) as network:
+        builder = network.groups().with_key(key_of("keys")).with_consensus_config(ALONE)
+        group = builder.with_state_machine(Counter()).join()
+        await group.when().online()
+        credential = key_of("keys").issue("web", role="write")
+        web = Client(NETWORK, bootstrap=network.addresses, key=credential, machine=Counter())
+
+        async def use(*numbers: int) -> None:
+            for number in numbers:
+                await web.execute(Counter.Increment(1), idempotency_key=str(number))
+
+        async with web:
+            await group.reconfigure(idempotency_period=2 * 86400)
+            await use(1, 2)
+            await group.snapshot()
+            await use(3, 4)
+            await group.backup(OUT / "keys-default-count.backup")
+            await group.reconfigure(max_idempotency_keys=10)
+            await use(5, 6, 7, 8)
+            await group.backup(OUT / "keys-beyond-share.backup")
+            await use(9, 10)
+            await group.snapshot()
+            with suppress(Offline):
+                await use(11)
+            assert await group.query(Counter.Value()) == 10
+            await group.backup(OUT / "keys-full.backup")
+            await group.snapshot()
+            await group.backup(OUT / "keys-in-snapshot.backup")
+
+
 async def collections() -> None:
     """Five groups in one store. Only two have a snapshot."""
     async with Network(NETWORK, data_dir="collections") as network:
@@ -305,7 +337,7 @@ async def older_release() -> None:
 async def main() -> None:
     assert mosaik.__version__ == "0.12.0"
     OUT.mkdir()
-    for scene in diary, kiosk, ledger, purged, in_memory, collections, older_release:
+    for scene in diary, kiosk, ledger, purged, in_memory, keys, collections, older_release:
         await scene()
     known = await three_members()
     (OUT / "acknowledged.json").write_text(json.dumps({**known, "ended": time.time()}))

@@ -133,6 +133,11 @@ async def test_execute_with_the_same_idempotency_key_applies_once(run: Run) -> N
     for _ in range(2):
         assert await run("execute", "buy", arguments, "--idempotency-key", "k") == '"2"\n'
     assert len(json.loads(await run("query", "history"))) == 1
+    scope = "--idempotency-scope", "ann"
+    for _ in range(2):
+        await run("execute", "buy", arguments, "--idempotency-key", "k", *scope)
+    assert "needs --idempotency-key" in await run("execute", "buy", arguments, *scope, status=2)
+    assert len(json.loads(await run("query", "history"))) == 2
 
 
 @pytest.mark.slow
