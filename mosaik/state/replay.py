@@ -15,7 +15,7 @@ from typing import Any
 
 from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
-from mosaik.groups.runtime.snapshots.contents import decode_sessions
+from mosaik.groups.runtime.snapshots.contents import skip_sessions
 from mosaik.machines.machine.base import Machine, runner_of
 from mosaik.machines.machine.evaluation.effects import CommandEffects, decode_effects
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
@@ -64,7 +64,7 @@ class Replay:
         )
         if snapshot is not None:
             rest = iter(chunks)
-            decode_sessions(rest)
+            skip_sessions(rest)
             if next(rest, None) != SNAPSHOT_MARK:
                 raise no_rows_error()
             runner.restore(chain([SNAPSHOT_MARK], rest))

@@ -76,6 +76,7 @@ class PageFile:
         #: The first blocks of the free ranges, by their order.
         self._free: Final[list[list[int]]] = [[] for _ in range(_ORDERS)]
         self._end = 0
+        self._kept: Final[list[bytes]] = []
         self._allocating: Final = threading.Lock()
         self._seeking: Final = nullcontext() if hasattr(os, "pread") else threading.Lock()
 
@@ -84,11 +85,16 @@ class PageFile:
         """The bytes of the file, including those that are free for other pages."""
         return self._end * _BLOCK
 
+    def keep(self, extent: bytes) -> None:
+        """Add an extent to those of the coming `keep_only`."""
+        self._kept.append(extent)
+
     def keep_only(self, extents: Iterable[bytes]) -> None:
         """Open an existing file, in which all but these distinct extents are free. Call it first."""
-        for block, size in map(_POSITION.unpack_from, sorted(extents)):
+        for block, size in map(_POSITION.unpack_from, sorted([*extents, *self._kept])):
             self._free_range(self._end, block)
             self._end = block + (1 << _order_of(size))
+        self._kept.clear()
         if self._end:
             self._open(os.O_RDWR)
 
@@ -198,6 +204,11 @@ class PageFile:
         # A fork of the rows may be read by any thread at any later time, also while the process exits.
         weakref.finalize(self, os.close, descriptor).atexit = False
         self._descriptor = descriptor
+
+
+def room_of(extent: bytes) -> int:
+    """Return the bytes of the file that a page takes."""
+    return _BLOCK << _order_of(_POSITION.unpack_from(extent)[1])
 
 
 def _order_of(size: int) -> int:

@@ -84,7 +84,7 @@ class Clients:
         return self.processes[-1]
 
     def cached_results(self, node: SimNode) -> int:
-        rows = self.cluster.group(node)._running.host.applier.sessions.export()
+        rows = self.cluster.group(node)._running.host.applier.sessions.export().rows
         return sum(len(row.results) for row in rows if isinstance(row, Session))
 
 

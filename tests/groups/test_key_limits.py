@@ -41,7 +41,7 @@ async def use(group: CounterGroup, keys: str) -> list[str]:
 async def test_limit_is_reported_early_and_entries_replay_under_their_own(
     tmp_path: Path, has_snapshot: bool
 ) -> None:
-    async with joined(tmp_path, max_idempotency_keys=5) as group:
+    async with joined(tmp_path, max_idempotency_keys=16) as group:
         assert await use(group, "abc") == []
         assert await use(group, "d") == ["idempotency_keys_nearly_full"]
         if has_snapshot:

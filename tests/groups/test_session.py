@@ -19,6 +19,7 @@ from mosaik import (
 )
 from mosaik.errors import ResultUnavailable
 from mosaik.groups.runtime.machine import idempotency, session_table
+from mosaik.groups.runtime.machine.keys import pages, results
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
@@ -206,8 +207,9 @@ def test_key_covers_the_command_as_it_is_decoded() -> None:
 def test_new_key_in_a_full_table_is_offline_and_a_dropped_result_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for name, limit in (("MAX_KEYS", 2), ("MAX_RESULT_BYTES", 1), ("_SMALL_RESULT", 0)):
-        monkeypatch.setattr(idempotency, name, limit)
+    monkeypatch.setattr(idempotency, "MAX_KEYS", 6)
+    monkeypatch.setattr(results, "RESULT_PAGE_BYTES", 1)
+    monkeypatch.setattr(pages, "MEMORY_BUDGET", 1)
     with with_clients() as (cluster, clients):
         node, process = cluster.followers[0], clients.new()
         calls: list[Callable[[str], Any]] = [
@@ -216,7 +218,7 @@ def test_new_key_in_a_full_table_is_offline_and_a_dropped_result_is_unavailable(
         ]
         assert [calls[0]("a").result, calls[1]("b").result] == [1, 2]
         for call in calls:
-            with pytest.raises(Offline, match="already remembers 2") as full:
+            with pytest.raises(Offline, match="its share of 2") as full:
                 call("c")
             assert full.value.commands == [ADD(1)]
             with pytest.raises(ResultUnavailable, match="do not repeat"):

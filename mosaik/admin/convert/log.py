@@ -10,6 +10,7 @@ record, so that one schema describes all calls. Any other machine replays its co
 are. It sees the new checksums, and `KeyValue` derives the ids of its leases from one of them.
 """
 
+import sys
 from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, Final, cast
@@ -33,9 +34,10 @@ from mosaik.admin.convert.record import convert_record
 from mosaik.admin.convert.rows import RowConverter
 from mosaik.admin.convert.tags import convert_result
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.groups.runtime.machine.idempotency import KeyRecord
-from mosaik.groups.runtime.machine.session_table import SessionState
-from mosaik.groups.runtime.snapshots.contents import LAYOUT
+from mosaik.groups.runtime.machine.idempotency import limits_after
+from mosaik.groups.runtime.machine.keys.pages import PageStore
+from mosaik.groups.runtime.machine.keys.table import KeyTable
+from mosaik.groups.runtime.snapshots.contents import LAYOUT, encode_rows
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -121,8 +123,11 @@ class LogConverter:
             raise ValueError("the snapshot has an unknown layout")
         yield encode(LAYOUT)
         # The sessions stay, because they decide which of the later entries are duplicates.
+        keys = KeyTable(limits_after(self._metadata), PageStore(memory_budget=sys.maxsize))
         while rows := decode(next(chunks, b""), type=list[Raw]):
-            yield encode([*map(self._session_row, rows)])
+            if others := [row for row in rows if not self._take_key(row, keys)]:
+                yield encode(others)
+        yield from encode_rows(keys.rows())
         yield encode([])
         if (first := next(chunks, None)) is None:
             return
@@ -131,10 +136,15 @@ class LogConverter:
         yield first
         yield from chunks if self._rows is None else self._rows.snapshot(chunks)
 
-    def _session_row(self, row: Raw) -> object:
-        if not isinstance(state := decode(row, type=SessionState), KeyRecord):
-            return row
-        return replace(state, result=convert_result(state.result, self._definition))
+    def _take_key(self, row: Raw, keys: KeyTable) -> bool:
+        """Add a row to the keys if it is one. An old key names no caller, so it counts against no share."""
+        tag, *fields = decode(row)
+        if tag != 2:
+            return False
+        hashes, time_ms, index, old_result = fields
+        result = convert_result(old_result, self._definition)
+        keys.add(hashes, time_ms, index, result, caller=None)
+        return True
 
     # -- entries ------------------------------------------------------------------------------------
 

@@ -22,6 +22,9 @@ A `Machine` has stricter rules; see `mosaik.machines.machine.returned`.
 
 Any other result is *unavailable* to a retry. The command is still deduplicated, but its retry
 raises an error instead of returning the result.
+
+Only a rejection or a failure is a map. So the first byte tells whether a command took effect, even if the
+rest cannot be decoded. The stand-ins for a result that is gone follow that rule.
 """
 
 from collections.abc import Iterable, Sequence
@@ -43,7 +46,26 @@ from mosaik.state_machine.values.stream import Reader, Writer, flat_shape, pack,
 _MAX_RESULT: Final = 64 * 1024 * 1024
 _TYPED: Final = b"\xc1"
 
+#: What stands in for the result of a command that was applied, of one that was rejected or has failed, and
+#: of one that may be either. None of them can be decoded.
+NO_RESULT: Final = b""
+NO_ERROR: Final = b"\x80"
+NO_OUTCOME: Final = b"\x90"
+STAND_INS: Final = (NO_RESULT, NO_ERROR, NO_OUTCOME)
+
 _encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def is_error(encoded: bytes) -> bool:
+    """Return True if these bytes are an `ErrorResult`, or stand in for one."""
+    return NO_ERROR <= encoded[:1] < NO_OUTCOME
+
+
+def stand_in_for(encoded: bytes) -> bytes:
+    """Return what remains of an encoded result when it is dropped."""
+    if encoded in STAND_INS:
+        return encoded
+    return NO_ERROR if is_error(encoded) else NO_RESULT
 
 
 class UnavailableResult(NamedTuple):
@@ -130,6 +152,10 @@ class ResultCodec:
         except Exception:  # noqa: BLE001 - an unknown class, or application code that raises
             return b""
         return encoded if len(encoded) <= _MAX_RESULT else b""
+
+    def encode_for_retry(self, result: Any) -> bytes:
+        """Return the encoded result, or its stand-in if it would not be restored as it is."""
+        return self.encode(result) or (NO_ERROR if isinstance(result, ERROR_RESULTS) else NO_RESULT)
 
     def describe_problem(self, result: Any, path: str = "result") -> str:
         """Say why `encode` returned no bytes for a value, which the text calls `path`."""

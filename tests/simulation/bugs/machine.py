@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from mosaik.consensus import Consensus, Submit
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.keys.table import KeyTable
+from mosaik.groups.runtime.machine.session_table import SessionImage
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
@@ -109,7 +111,7 @@ def tip_starts_without_sessions(patch: pytest.MonkeyPatch) -> None:
     """A new leader does not know the sessions, idempotency keys and revocations of earlier terms."""
 
     def keep_only_epochs(tip: Tip) -> None:
-        del tip._uncopied[1:]
+        tip._sessions.load(SessionImage(tip._sessions.export().rows[:1], KeyTable()))
 
     _change_new_tips(patch, keep_only_epochs)
 

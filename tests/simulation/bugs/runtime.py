@@ -19,7 +19,7 @@ from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.idempotency import KeyTable
+from mosaik.groups.runtime.machine.keys.table import KeyTable
 from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
@@ -329,7 +329,7 @@ def cached_result_is_dropped_at_once(patch: pytest.MonkeyPatch) -> None:
 def idempotency_key_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """A command that the next process repeats is applied again."""
 
-    def add(*_: object) -> None:
+    def add(*_: object, **__: object) -> None:
         """Remember nothing."""
 
     patch.setattr(KeyTable, "add", add)

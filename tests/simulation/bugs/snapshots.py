@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.machine.session_table import SessionImage, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
@@ -113,8 +113,8 @@ def recorded_snapshot_is_deleted(patch: pytest.MonkeyPatch) -> None:
 def snapshot_omits_session_table(patch: pytest.MonkeyPatch) -> None:
     """A restored replica skips the commands of the sessions that it does not know."""
 
-    def export(_: SessionTable) -> list[Any]:
-        return []
+    def export(_: SessionTable) -> SessionImage:
+        return SessionImage.empty()
 
     patch.setattr(SessionTable, "export", export)
 

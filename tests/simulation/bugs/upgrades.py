@@ -11,7 +11,7 @@ import pytest
 from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.session_table import SessionState
+from mosaik.groups.runtime.machine.session_table import SessionImage
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.declarations.defaults import Defaults
@@ -40,7 +40,7 @@ def version_is_lost_by_snapshot(patch: pytest.MonkeyPatch) -> None:
     resume = Applier.resume
 
     def resume_without_version(
-        applier: Applier, last: LogId, metadata: SnapshotMetadata, sessions: list[SessionState]
+        applier: Applier, last: LogId, metadata: SnapshotMetadata, sessions: SessionImage
     ) -> None:
         resume(applier, last, msgspec.structs.replace(metadata, machine=MachineRecord()), sessions)
 

@@ -9,18 +9,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.consensus import Position
 from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
-from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.machine.session_table import Session, SessionTable
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.leader import evaluator, tip
 from mosaik.machines.machine.rows.store import Rows
+from tests.groups.runtime.machine.keys.support import replicated
 from tests.simulation.checks import MonitoredNode, Property
 from tests.simulation.checks.reference_office import FIRST_RETRY_MS, MAX_RETRY_MS
 from tests.simulation.checks.release import Release
@@ -157,10 +159,10 @@ def _state(rows: Rows, revision: int, version: int, sessions: SessionTable, time
         },
         "revision": revision,
         "version": version,
-        # Tables may differ in how many of the expired keys they still hold.
+        # The tip has no results, and each replica has its own budget for those of keys.
         "sessions": [
-            row
-            for row in sessions.export()
-            if not isinstance(row, KeyRecord) or time_ms - row.time_ms <= SESSION_MS
+            replace(row, indices=[], results=[], size=0) if isinstance(row, Session) else row
+            for row in sessions.export().rows
         ],
+        "keys": replicated(sessions.keys, time_ms),
     }

@@ -3,8 +3,10 @@
 A snapshot is a series of chunks:
 
 1. The version of this layout.
-2. Chunks with the rows of the session table. An empty one ends them.
+2. Chunks with the rows of the session table, and then those of its idempotency keys. An empty one ends them.
 3. The chunks of the state machine, unchanged.
+
+The keys may have gigabytes of results, so their pages are read and stored one at a time.
 
 A restore reads the file once, and verifies it on the way. Each chunk has passed a checksum before the machine
 gets it. Only the end shows that the file is complete and the expected one, so the last chunk is held back
@@ -30,7 +32,9 @@ from mosaik._util.threads import LastingExecutor
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
-from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row, without_purged
+from mosaik.groups.runtime.machine.keys.pages import PageStore
+from mosaik.groups.runtime.machine.keys.table import KeyRow, KeyTable, size_of_key_row
+from mosaik.groups.runtime.machine.session_table import SessionImage, SessionState, size_of_row
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.state_machine.protocol.isolation import Isolation
 from mosaik.state_machine.protocol.state_machine import Hasher, internals_of
@@ -38,7 +42,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import BLOCK_SIZE
 
 #: The version of the layout above.
-LAYOUT: Final = 5
+LAYOUT: Final = 6
 #: The bytes in a chunk of sessions, and those that pass to a restoring thread at once.
 _BATCH_BYTES: Final = 256 * 1024
 #: The most chunks that pass from the encoding thread to the loop at once.
@@ -49,8 +53,10 @@ _READ_AHEAD: Final = 4 * 1024 * 1024
 _ROW_BYTES: Final = 32
 
 
+_Row = SessionState | KeyRow
+
 _version_codec: Final[Codec[int]] = PlainCodec(int)
-_rows_codec: Final[Codec[list[SessionState]]] = PlainCodec(list[SessionState], limit=sys.maxsize)
+_rows_codec: Final[Codec[list[_Row]]] = PlainCodec(list[_Row], limit=sys.maxsize)
 
 
 @contextmanager
@@ -68,20 +74,22 @@ class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
     ``digest`` covers the machine's chunks once `chunks` has ended, and is None without a hasher.
-    ``size`` is the bytes yielded. ``take`` is called in place of the machine's ``snapshot``.
+    ``size`` is the bytes yielded. ``take`` is called in place of the machine's ``snapshot``. With ``pins``,
+    it is a checkpoint: it names the pages of keys that are in the page file, and adds them to the pins.
     """
 
     def __init__(
         self,
         machine: AnyMachine,
-        sessions: list[SessionState],
+        sessions: SessionImage,
         new_hasher: Callable[[], Hasher | None] = lambda: None,
         isolation: Isolation | None = None,
         take: Callable[[], Iterable[bytes]] | None = None,
+        pins: list[object] | None = None,
     ) -> None:
         self._isolated = (isolation or Isolation()).run
         self._machine = machine
-        self._sessions = sessions
+        self._rows = chain(sessions.rows, sessions.keys.rows(pins))
         self.size = 0
         self.digest: bytes | None = None
         with _translate(self._error):
@@ -120,8 +128,7 @@ class Capture:
 
     def _encode(self) -> Iterator[bytes]:
         yield _version_codec.encode(LAYOUT)
-        if self._sessions:
-            yield from map(_rows_codec.encode, self._rows())
+        yield from encode_rows(self._rows)
         yield _rows_codec.encode([])
         for chunk in chain(self._first, self._rest):
             if self._hasher is not None:
@@ -130,22 +137,25 @@ class Capture:
         if self._hasher is not None:
             self.digest = self._hasher.digest()
 
-    def _rows(self) -> Iterator[list[SessionState]]:
-        rows: list[SessionState] = []
-        size = 0
-        for row in without_purged(self._sessions):
-            if size >= _BATCH_BYTES:
-                yield rows
-                rows, size = [], 0
-            rows.append(row)
-            size += _ROW_BYTES + size_of_row(row)
-        yield rows
+
+def encode_rows(rows: Iterable[_Row]) -> Iterator[bytes]:
+    """Yield the chunks for rows of the session table, without the empty one that ends them."""
+    batch: list[_Row] = []
+    size = 0
+    for row in rows:
+        batch.append(row)
+        size += _ROW_BYTES + (size_of_key_row(row) if isinstance(row, KeyRow) else size_of_row(row))
+        if size >= _BATCH_BYTES:
+            yield _rows_codec.encode(batch)
+            batch, size = [], 0
+    if batch:
+        yield _rows_codec.encode(batch)
 
 
 class Restored(NamedTuple):
     """The sessions of a restored snapshot, and its size in bytes before compression."""
 
-    sessions: list[SessionState]
+    sessions: SessionImage
     size: int
 
 
@@ -198,10 +208,14 @@ class _Feed:
 
 
 async def read_sessions(
-    machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef
-) -> list[SessionState]:
+    machine: AnyMachine,
+    archive: SnapshotArchive,
+    snapshot: SnapshotRef,
+    *,
+    store: PageStore | None = None,
+) -> SessionImage:
     """Verify a snapshot and return its sessions. Leave the machine as it is."""
-    return (await read(machine, archive, snapshot, lambda _: None)).sessions
+    return (await read(machine, archive, snapshot, lambda _: None, store=store)).sessions
 
 
 async def restore(
@@ -209,11 +223,13 @@ async def restore(
     archive: SnapshotArchive,
     snapshot: SnapshotRef,
     isolation: Isolation | None = None,
+    *,
+    store: PageStore | None = None,
 ) -> Restored:
     """Verify a snapshot while restoring a machine from it. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
     consume = internals_of(machine).restore or machine.restore
-    return await read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
+    return await read(machine, archive, snapshot, lambda chunks: run(consume, chunks), store=store)
 
 
 async def read(
@@ -221,8 +237,14 @@ async def read(
     archive: SnapshotArchive,
     snapshot: SnapshotRef,
     consume: Callable[[Iterable[bytes]], None],
+    *,
+    store: PageStore | None = None,
+    pins: list[object] | None = None,
 ) -> Restored:
-    """Verify a snapshot while a thread passes the machine's chunks to ``consume``."""
+    """Verify a snapshot while a thread passes the machine's chunks to ``consume``.
+
+    The pages of its keys go to ``store`` before that. With ``pins``, it is a checkpoint of the store's file.
+    """
 
     def machine_error(what: str) -> ApplyError:
         return ApplyError(
@@ -231,9 +253,9 @@ async def read(
             index=snapshot.last_included.index,
         )
 
-    def work() -> list[SessionState]:
+    def work() -> SessionImage:
         try:
-            sessions = decode_sessions(feed)
+            sessions = decode_sessions(feed, store, pins)
         except CodecError as error:
             message = f"snapshot {snapshot.name} cannot be restored: {error}"
             raise InvalidSnapshot(message, url=archive.store.url) from error
@@ -253,7 +275,7 @@ async def read(
     return Restored(sessions, feed.size)
 
 
-async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) -> list[SessionState]:
+async def _run_with_feed(work: Callable[[], SessionImage], feed: _Feed) -> SessionImage:
     if feed.has_ended:
         return await run_to_completion(run_in_thread(work))
     # This thread waits for reads that run in the shared pool. If it ran there too, a few groups
@@ -269,14 +291,34 @@ async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) ->
     return running.result()
 
 
-def decode_sessions(chunks: Iterable[bytes]) -> list[SessionState]:
-    """Read the chunks that precede those of the state machine."""
+def decode_sessions(
+    chunks: Iterable[bytes], store: PageStore | None = None, pins: list[object] | None = None
+) -> SessionImage:
+    """Read the chunks that precede those of the state machine. See `read` for the other arguments."""
+    image = SessionImage([], KeyTable(store=store))
+
+    def key_rows() -> Iterator[KeyRow]:
+        for row in _decode_rows(chunks):
+            if isinstance(row, KeyRow):
+                yield row
+            else:
+                image.rows.append(row)
+
+    image.keys.load(key_rows(), pins)
+    return image
+
+
+def skip_sessions(chunks: Iterator[bytes]) -> None:
+    """Advance to the chunks of the state machine, and keep nothing."""
+    for _ in _decode_rows(chunks):
+        pass
+
+
+def _decode_rows(chunks: Iterable[bytes]) -> Iterator[_Row]:
     remaining = iter(chunks)
     version = _version_codec.decode(next(remaining, b""))
     if version != LAYOUT:
         remedy = "upgrade mosaik" if version > LAYOUT else "no release of mosaik wrote it"
         raise CodecError(f"its layout has version {version}, not {LAYOUT}; {remedy}")
-    sessions: list[SessionState] = []
     while rows := _rows_codec.decode(next(remaining, b"")):
-        sessions += rows
-    return sessions
+        yield from rows

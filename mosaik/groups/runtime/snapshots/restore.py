@@ -68,6 +68,7 @@ class Restorer:
         self._name = port.name
         self._machine = host.machine
         self._code = host.applier.code
+        self._store = host.applier.sessions.store
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[bool]] | None = None
@@ -160,7 +161,7 @@ class Restorer:
             if may_be_durable(self._machine):
                 await inventory.archive.verify(snapshot)
             restored = await contents.restore(
-                self._machine, inventory.archive, snapshot, self._port.isolation
+                self._machine, inventory.archive, snapshot, self._port.isolation, store=self._store
             )
         except (InvalidSnapshot, SnapshotUnavailable) as error:
             self._owner.report_invalid(snapshot, error)

@@ -34,9 +34,8 @@ from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
 from mosaik.groups.runtime.machine.apply import READ_BYTES, AnyMachine
 from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.machine.session_table import (
-    SessionState,
+    SessionImage,
     SessionTable,
-    needs_result_after,
 )
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
@@ -56,7 +55,7 @@ class ResumePoint(NamedTuple):
 
     last: LogId
     metadata: SnapshotMetadata
-    sessions: list[SessionState]
+    sessions: SessionImage
     size: int
 
 
@@ -111,7 +110,7 @@ async def find_resume_point(
             return "the group is stopping"
         await opened.call(lambda: scan.advance(opened.storage, last.index))
     sessions = scan.sessions.export()
-    if any(needs_result_after(row, index_of(snapshot)) for row in sessions):
+    if sessions.needs_result_after(index_of(snapshot)):
         return "a session may still ask for a result that only a replay can compute"
     return ResumePoint(last, scan.metadata, sessions, scan.size)
 
@@ -169,11 +168,10 @@ class _Scan:
                 self.sessions.start_cluster(entry.time_ms)
             self.metadata = advance_metadata(self.metadata, entry)
             if entry.kind is EntryKind.CONFIG:
-                limits = limits_after(self.metadata)
-                while not self.sessions.keys.change_limits(limits, entry.time_ms):
-                    pass
+                self.sessions.keys.change_limits(limits_after(self.metadata), entry.time_ms)
             header = entry.session if entry.kind is EntryKind.COMMAND else None
             if header and self.sessions.admit(header, entry.index, entry.time_ms) is None:
                 self.sessions.record(header, entry.index, entry.time_ms, [None], {0: b""})
         self.index = entries[-1].index
+        self.sessions.keys.tidy(entries[-1].time_ms)
         self.metadata = msgspec.structs.replace(self.metadata, time_ms=entries[-1].time_ms)

@@ -126,7 +126,7 @@ def replay(machine: KeyValue, payloads: list[bytes], sizes: Callable[[], int]) -
         results += executor.apply(entries.part(done, min(sizes(), 100 - done % 100)), 1, inf)
         if len(results) % 100 == 0:
             states.append((list(machine.snapshot()), machine.usage))
-    return list(map(repr, results)), table.export(), states
+    return list(map(repr, results)), table.export().rows, states
 
 
 def check_any_split(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,13 +12,14 @@ import pytest
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, IdempotencyConflict
 from mosaik.groups.encoded_result import EncodedResult
-from mosaik.groups.runtime.machine import idempotency, session_table
+from mosaik.groups.runtime.machine import session_table
 from mosaik.groups.runtime.machine.columns import Commands
-from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord, KeysFull
+from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeysFull
 from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import (
     CachedResult,
     Session,
+    SessionImage,
     SessionState,
     SessionTable,
     Skipped,
@@ -120,7 +121,8 @@ def test_cached_atom_keeps_its_type_in_a_snapshot(replica: Replica, result: Any)
     assert table.admit(header, 1, 0) is None
     table.record(header, 1, 0, [result], {})
     rows = Codec[Any](list[SessionState])
-    table.load(rows.decode(rows.encode(table.export())))
+    image = table.export()
+    table.load(image._replace(rows=rows.decode(rows.encode(image.rows))))
     assert repr(table.admit(header, 2, 0)) == repr(CachedResult(1, result))
 
 
@@ -161,7 +163,7 @@ def test_results_of_the_least_recently_used_sessions_are_dropped_but_not_applied
     monkeypatch.setattr(session_table, "MAX_RESULT_BYTES", 2000)
     for session in range(9):
         replica.send(session, 1, 1000)
-    rows = replica.table.export()
+    rows = replica.table.export().rows
     assert [row.id for row in rows if isinstance(row, Session) and row.results] == [7, 8]
     assert isinstance(replica.send(0, 1, 1000).result, UnavailableResult)
     assert len(replica.machine.sizes) == 9
@@ -179,38 +181,27 @@ def test_key_is_bound_to_its_command_for_exactly_a_day(replica: Replica) -> None
     assert replica.send(2, 3, 2, key="a") == bytes(2)
 
 
-def test_full_table_refuses_new_keys_and_drops_only_large_results(
-    replica: Replica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    replica.table.load((), KeyLimits(3, SESSION_MS))
-    monkeypatch.setattr(idempotency, "MAX_RESULT_BYTES", 1000)
-    calls = [("a", 1), ("b", 1000), ("c", 1000), ("d", 1)]
+def test_full_share_refuses_new_keys_and_answers_repeats(replica: Replica) -> None:
+    replica.table.load(SessionImage.empty(), KeyLimits(10, SESSION_MS))
+    calls = [("a", 1), ("b", 5 << 20), ("c", 1000), ("d", 1)]
     *_, refused = (replica.send(1, n, size, key=key) for n, (key, size) in enumerate(calls, 1))
     assert isinstance(refused.result, KeysFull)
     repeats = [replica.send(2, n, size, key=key) for n, (key, size) in enumerate(calls[:3], 1)]
-    assert [each.result for each in repeats] == [bytes(1), UnavailableResult(b""), bytes(1000)]
-    replica.time_ms = SESSION_MS + 1
+    assert [each.result for each in repeats] == [bytes(1), bytes(5 << 20), bytes(1000)]
+    replica.table.keys.change_limits(KeyLimits(11, SESSION_MS), 0)
     assert replica.send(1, 5, key="d") == bytes(1)
 
 
 def test_lower_count_forgets_no_key_and_does_not_count_expired_ones(replica: Replica) -> None:
     for n in range(1, 201):
         replica.send(1, n, key=str(n))
-    assert replica.table.keys.change_limits(KeyLimits(1, 1000), 0)
+    replica.table.keys.change_limits(KeyLimits(1, 1000), 0)
     assert replica.send(2, 1, key="1") == CachedResult(1, bytes(1))
     assert isinstance(replica.send(2, 2, key="new").result, KeysFull)
     replica.time_ms = 1001
     assert replica.send(2, 3, key="new") == bytes(1)
     assert isinstance(replica.send(2, 4, key="200").result, KeysFull)
     assert replica.table.keys.count(1001) == 1
-
-
-def test_expired_keys_are_removed_a_few_at_a_time_and_are_never_found(replica: Replica) -> None:
-    for n in range(1, 101):
-        replica.send(1, n, key=str(n))
-    replica.time_ms = SESSION_MS + 1
-    assert replica.send(1, 101, 2, key="100") == bytes(2)
-    assert 50 < sum(isinstance(row, KeyRecord) for row in replica.table.export()) < 100
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -232,7 +223,7 @@ def test_table_does_not_depend_on_how_entries_are_grouped(
     together, singly = Replica(), Replica()
     results = [singly.apply([each], [at])[0] for each, at in zip(payloads, times_ms, strict=True)]
     assert together.apply(payloads, times_ms) == results
-    assert together.table.export() == singly.table.export()
+    assert together.table.export().rows == singly.table.export().rows
     assert len(singly.machine.sizes) > 10
 
 
@@ -257,7 +248,7 @@ def runs_agree_with_single_entries(seed: int) -> bool:
             results = singly.apply(payloads, times_ms)
         if together.apply(payloads, times_ms, rng.choice([0, inf])) != results:
             return False
-        if together.table.export() != singly.table.export():
+        if together.table.export().rows != singly.table.export().rows:
             return False
     return True
 
@@ -287,7 +278,7 @@ def test_table_is_not_ahead_of_the_applied_entries_after_a_duplicate(replica: Re
     replica.send(1, 1)
     payloads, times_ms = SessionId(1, 0).wrap(1, 1, [encode(Notes.add(1))] * 2), [10, 20]
     results = replica._executor.apply(Commands(2, 1, payloads, [0, 0], times_ms), 1, float("inf"))
-    [session] = [row for row in replica.table.export() if isinstance(row, Session)]
+    [session] = [row for row in replica.table.export().rows if isinstance(row, Session)]
     assert session.last_used == times_ms[len(results) - 1]
 
 

@@ -12,7 +12,7 @@ from mosaik.config import MIN_ROW_MEMORY
 from mosaik.coordination import KV, watch
 from mosaik.errors import Compacted, ConfigError, Rejected, ResultUnavailable
 from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.idempotency import KeyRecord
+from mosaik.groups.runtime.machine.keys.table import KeyTable
 from mosaik.groups.runtime.machine.purge_record import (
     Begin,
     Claim,
@@ -164,7 +164,7 @@ async def test_learner_that_is_removed_before_its_turn_stays_outstanding(nodes: 
 
 BUGS = {
     "events stay": edits(MachineHost._on_purge_step, "history.revision + 1", "0"),
-    "results of keys stay": edits(KeyRecord.after_purge, "self.index < index", "False"),
+    "results of keys stay": skips(KeyTable.purge),
     "results of sessions stay": edits(SessionTable._apply_purge, "len(session.results)", "0"),
     "pages stay": skips(PageFiles.rebuild),
     "free space stays": skips(EngineStore.rewrite),

@@ -124,11 +124,12 @@ async def test_session_table_is_restored_in_order_of_use(monkeypatch: pytest.Mon
         assert table.admit(header, index, 2000) is None
         table.record(header, index, 2000, [index], {})
     expected = table.export()
-    assert [each.id for each in expected if isinstance(each, Session)] == [2, 1, 0]
+    assert [each.id for each in expected.rows if isinstance(each, Session)] == [2, 1, 0]
     capture = contents.Capture(Counter(), table.export())
     table.admit(SessionHeader(SessionOp.CLOSE, 0, 0, 3), 6, 2000)
     archive = SnapshotArchive(MemorySnapshotStore(), group=bytes(32), peer=bytes(32))
     snapshot = await archive.write(LogId(1, 9, 1), SnapshotMetadata(), capture.chunks())
     restored = SessionTable(Counter())
     restored.load((await contents.restore(Counter(), archive, snapshot)).sessions)
-    assert restored.export() == expected
+    assert restored.export().rows == expected.rows
+    assert [*restored.keys.rows()] == [*expected.keys.rows()] != []

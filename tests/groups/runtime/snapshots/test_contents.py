@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
+from mosaik.groups.runtime.machine.session_table import SessionImage
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.contents import Capture
 from mosaik.machines import Counter
@@ -22,7 +23,7 @@ def test_capture_of_plain_bytes_is_refused_with_the_remedy() -> None:
         return b"state"
 
     with pytest.raises(SnapshotUnavailable, match="yield the bytes"):
-        Capture(type("Unchunked", (Counter,), {"snapshot": snapshot})(), [])
+        Capture(type("Unchunked", (Counter,), {"snapshot": snapshot})(), SessionImage.empty())
 
 
 @pytest.mark.parametrize(("wanted", "raises"), [(1, False), (1, True), (5, False)])
@@ -44,7 +45,9 @@ async def test_restore_from_unexpected_file_fails_and_withholds_the_last_chunk(
                 raise ValueError("not my state")
 
     archive = SnapshotArchive(MemorySnapshotStore(), group=b"group", peer=b"peer")
-    written = await archive.write(LogId(), SnapshotMetadata(), Capture(Hasty(), []).chunks())
+    written = await archive.write(
+        LogId(), SnapshotMetadata(), Capture(Hasty(), SessionImage.empty()).chunks()
+    )
     with pytest.raises(InvalidSnapshot, match="digest differs"):
         await contents.restore(Hasty(), archive, replace(written, digest=bytes(32)))
     assert len(seen) == min(wanted, 4)

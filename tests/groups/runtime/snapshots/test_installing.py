@@ -14,6 +14,7 @@ from mosaik import OutcomeUnknown, QueryOffline
 from mosaik.consensus import Accepted, Effects, Input, Persist, Submit, View
 from mosaik.errors import CorruptEntry
 from mosaik.groups import Pending
+from mosaik.groups.runtime.machine.session_table import SessionImage
 from mosaik.groups.runtime.requests.request import Request, resolve_each
 from mosaik.groups.runtime.snapshots.contents import Capture
 from mosaik.primitives.entry import Entry
@@ -73,7 +74,9 @@ class Replica(Runtime):
         source._value = index
         async with self.snapshots.require_inventory().writing():
             self.core.snapshot = await self.archive.write(
-                LogId(1, index, 1), SnapshotMetadata(b"h"), Capture(source, []).chunks()
+                LogId(1, index, 1),
+                SnapshotMetadata(b"h"),
+                Capture(source, SessionImage.empty()).chunks(),
             )
             self.core.applicable = index
             await self.step()

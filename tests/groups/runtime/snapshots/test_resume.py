@@ -95,7 +95,7 @@ def as_stored(table: SessionTable) -> list[Any]:
     replace = msgspec.structs.replace
     return [
         replace(row, results=[], size=0) if isinstance(row, Session) else row
-        for row in table.export()
+        for row in table.export().rows
     ]
 
 

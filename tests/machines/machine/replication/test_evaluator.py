@@ -16,7 +16,7 @@ from mosaik.errors import CodecError
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.groups.runtime.machine.session_table import CachedResult
+from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -315,7 +315,10 @@ async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> Non
 @pytest.mark.parametrize(
     ("scenario", "bug"),
     [
-        (test_duplicate_and_gap_are_appended_without_running, returns(Tip.copy_sessions, True)),
+        (
+            test_duplicate_and_gap_are_appended_without_running,
+            edits(SessionTable.fork, "self._sessions.values()", "()"),
+        ),
         (test_new_term_forgets_a_lost_command_even_at_the_same_index, skips(Evaluator.drop_tip)),
         (
             test_command_behind_a_foreign_entry_waits_until_the_log_is_applied,

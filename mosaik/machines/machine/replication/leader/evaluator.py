@@ -15,7 +15,7 @@ which has a committed entry of this term. It stays valid while every new entry i
 such as a configuration or a version, it is forked again. It is dropped with the leadership, and when the
 applied state is replaced.
 
-**Admission comes first.** The tip has its own session table, which the same code feeds with the same
+**Admission comes first.** The tip has a fork of the session table, which the same code feeds with the same
 entries as a replica's. A duplicate, a known idempotency key, a gap or a revoked caller is appended without
 running, and gets its answer when it is applied.
 
@@ -122,7 +122,7 @@ class Evaluator:
         self._spawn = spawn
         slow: dict[Hashable, None] = {}
         self._new_tip = partial(
-            Tip, machine, runner, applier, slow, on_failed, defer, traces or TraceTable()
+            Tip, runner, applier, slow, on_failed, defer, traces or TraceTable()
         )
         #: The cluster and the term in which this node is the leader.
         self._office: tuple[bytes, int] | None = None
@@ -259,8 +259,6 @@ class Evaluator:
         self._refuse_at = inf  # A refusal must not overtake the replies of this step.
         if self._tip is None:
             self._tip = self._new_tip()
-        if not self._tip.copy_sessions():
-            return None
         offered: list[bytes] = []
         for batch in self._queue:
             offered += batch.payloads[: _SLICE_COMMANDS - len(offered)]
@@ -269,6 +267,7 @@ class Evaluator:
         try:
             entries = self._tip.evaluate(offered, position, election_timeout)
         except UnreadablePage:
+            self._tip = None  # It may have run commands whose entries are lost.
             return None
         self.queued_commands -= len(entries)
         self._queued_bytes -= sum(map(len, offered[: len(entries)]))

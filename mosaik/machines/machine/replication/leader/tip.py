@@ -7,11 +7,10 @@ from typing import Any, Final
 
 from mosaik.consensus import Position
 from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, VersionNotInForce
-from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.kind import Defer, Hindrance
-from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.deferral import lacking_addition
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
@@ -33,8 +32,6 @@ _SLICE_FRACTION: Final = 0.02
 _SLICE_BYTES: Final = 1 << 20
 #: The bytes that an entry has for a command and its effects.
 _ROOM: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD - EFFECTS_OVERHEAD
-#: The rows of the session table to copy in one turn.
-_COPIED_PER_TURN: Final = 4096
 #: After effects of this size, the draft is forked again, so that it shares its memory with the applied rows.
 _REFORK_BYTES: Final = 1 << 20
 #: The most slow commands that a node remembers. Each takes at most the size of a timer's key.
@@ -58,7 +55,6 @@ class Tip(Executor):
 
     def __init__(
         self,
-        machine: AnyMachine,
         runner: Runner,
         applier: Applier,
         slow: dict[Hashable, None],
@@ -66,11 +62,7 @@ class Tip(Executor):
         defer: Defer,
         traces: TraceTable,
     ) -> None:
-        # The new table has no observers, which would acknowledge a command before its commit.
-        super().__init__(applier.context_at(0).group, SessionTable(machine))
-        self._sessions.load((), applier.sessions.keys.limits)
-        self._sessions.codec = applier.sessions.codec
-        self._uncopied = applier.sessions.export()
+        super().__init__(applier.context_at(0).group, applier.sessions.fork())
         self._version = applier.version
         self._applier = applier
         self._runner = runner
@@ -88,13 +80,6 @@ class Tip(Executor):
         self._size = 0
         self._budget = Budget()
         self._election_timeout = 0.0
-
-    def copy_sessions(self) -> bool:
-        """Copy a part of the session table. Return True once the tip is complete."""
-        if self._uncopied:
-            self._sessions.extend(self._uncopied[:_COPIED_PER_TURN])
-            del self._uncopied[:_COPIED_PER_TURN]
-        return not self._uncopied
 
     def evaluate(
         self, payloads: list[bytes], position: Position, election_timeout: float

@@ -1,0 +1,97 @@
+"""The immutable pages of the key table, and where they are kept."""
+
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from msgspec import Struct
+
+from mosaik.errors import CodecError
+from mosaik.storage.page_file import PageFile, room_of
+
+#: The most bytes of compressed results that one table keeps in memory.
+MEMORY_BUDGET: Final = 64 << 20
+#: A table whose pages have fewer bytes writes none of them to its file.
+FILE_THRESHOLD: Final = 1 << 20
+
+
+class PageStore:
+    """Where a replica keeps its pages. It outlives the tables, and no outcome depends on it.
+
+    Attributes:
+        file: The file for new pages, or None. Existing pages stay where they are.
+        file_budget: The most bytes of results, if there is a file.
+        memory_budget: The most bytes of results in memory, also after the file has refused them.
+        threshold: The bytes of pages from which a table uses the file.
+        garbage: Pages that no table needs. Freeing a day of them at once would stall the event loop.
+    """
+
+    def __init__(self, file: PageFile | None = None, *, memory_budget: int | None = None) -> None:
+        self.file = file
+        self.memory_budget = MEMORY_BUDGET if memory_budget is None else memory_budget
+        self.file_budget = self.memory_budget
+        self.threshold = FILE_THRESHOLD
+        self.garbage: Final[list[Page]] = []
+
+    @property
+    def budget(self) -> int:
+        """The most bytes of results, wherever they are."""
+        return self.memory_budget if self.file is None else self.file_budget
+
+
+class PageRow(Struct, array_like=True, gc=False):
+    """A page in a snapshot. In a checkpoint, ``data`` may be its extent in the file."""
+
+    first: int
+    stop: int
+    last_ms: int
+    data: bytes
+    is_extent: bool = False
+
+
+_Row = TypeVar("_Row", bound=PageRow)
+
+
+class Page:
+    """The records or the results of the keys with the numbers from ``first`` to before ``stop``.
+
+    Tables, captures and checkpoints share a page. Its room in the file is free when the last has let go.
+
+    Attributes:
+        last_ms: The log time of its newest key.
+        file: The file that holds it, or None if it is in memory.
+        size: The bytes that it takes there.
+    """
+
+    __slots__ = ("_data", "file", "first", "last_ms", "size", "stop")
+
+    def __init__(self, row: PageRow, file: PageFile | None) -> None:
+        """Write the row's data to ``file`` if that is possible, or adopt the extent that the row names."""
+        self.first: Final = row.first
+        self.stop: Final = row.stop
+        self.last_ms: Final = row.last_ms
+        self._data = row.data
+        self.file: PageFile | None = None
+        if row.is_extent:
+            if file is None:
+                raise CodecError("it names a page of idempotency keys in a file of another node")
+            file.keep(row.data)
+            self.file = file
+        elif file is not None:
+            with suppress(OSError):  # The file notes the error for the status.
+                self._data = file.write(row.data)
+                self.file = file
+        self.size: Final = len(self._data) if self.file is None else room_of(self._data)
+
+    def read(self) -> bytes:
+        """Return the page's bytes, or raise `UnreadablePage`."""
+        return self._data if self.file is None else self.file.read(self._data)
+
+    def to_row(self, row_type: type[_Row], named: PageFile | None) -> _Row:
+        """Return a row with the page's bytes, or with its extent if it is in the file ``named``."""
+        is_extent = named is not None and self.file is named
+        data = self._data if is_extent else self.read()
+        return row_type(self.first, self.stop, self.last_ms, data, is_extent)
+
+    def __del__(self) -> None:
+        if self.file is not None:
+            self.file.free(self._data)

@@ -1,0 +1,134 @@
+"""The replicated counts that limit the keys of a scope, of a credential and of the group.
+
+Theory of operation
+-------------------
+Keys are counted in *slices*, each of a 24th of the period. A slice counts until its newest key has expired.
+So the room of an expired key is free at most that much later, and no page is read to free it.
+
+There may be as many scopes as keys, so a slice has only `COUNTERS` counters for scopes, and as many for
+credentials. When it needs another, it subtracts one from each instead (Misra and Gries, 1982). A count is
+therefore never too high, and no choice of scopes can get somebody else refused before a wider limit is
+reached. It is too low by less than 1% of all keys.
+
+The shares are fixed. A credential has room for two full scopes, and a full credential leaves room for a
+full scope of another. All of this decides which commands are applied, so it is part of the log format.
+"""
+
+from collections import Counter
+from enum import Enum
+from typing import Final, NamedTuple, Self, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mosaik.primitives.membership import KeyLimits
+
+SLICES: Final = 24
+COUNTERS: Final = 128
+
+_Name = TypeVar("_Name")
+
+
+class Limit(Enum):
+    """What may be full. Its value is its share of ``max_idempotency_keys``, as a fraction."""
+
+    SCOPE = (3, 10)
+    CREDENTIAL = (2, 3)
+    TABLE = (1, 1)
+
+    def of(self, count: int) -> int:
+        """Return this share of ``count`` keys, rounded up."""
+        numerator, denominator = self.value
+        return -(-count * numerator // denominator)
+
+
+class Slice(Struct, array_like=True, gc=False):
+    """The counts of the keys from ``first_ms`` to ``last_ms``. Only the newest slice changes."""
+
+    first_ms: int
+    last_ms: int
+    keys: int = 0
+    callers: dict[str, int] = {}
+    #: By the hash of the scope, followed by the name of its credential.
+    scopes: dict[bytes, int] = {}
+
+
+class Fullest(NamedTuple):
+    """The most keys that one scope holds and that one credential holds, and that credential's name."""
+
+    scope: int
+    credential: int
+    caller: str
+
+
+class Shares:
+    """The counts of one table. Keys from before the log time ``oldest`` have expired."""
+
+    def __init__(self, slices: list[Slice]) -> None:
+        self.slices: Final = slices
+        #: The keys in all slices, also in those that have expired and are still here.
+        self._total = sum(each.keys for each in slices)
+
+    def copy(self) -> Self:
+        newest = [
+            replace(each, callers=each.callers.copy(), scopes=each.scopes.copy())
+            for each in self.slices[-1:]
+        ]
+        return type(self)(self.slices[:-1] + newest)
+
+    def count(self, oldest: int) -> int:
+        return sum(each.keys for each in self._live(oldest))
+
+    def exceeded(self, caller: str, scope: bytes, oldest: int, limits: KeyLimits) -> Limit | None:
+        """Return the narrowest limit that another key would exceed, or None."""
+        most = limits.count
+        if self._total < most // 4:  # That is less than any share.
+            return None
+        live, name = self._live(oldest), scope + caller.encode()
+        if sum([each.scopes.get(name, 0) for each in live]) >= Limit.SCOPE.of(most):
+            return Limit.SCOPE
+        if sum([each.callers.get(caller, 0) for each in live]) >= Limit.CREDENTIAL.of(most):
+            return Limit.CREDENTIAL
+        return Limit.TABLE if sum([each.keys for each in live]) >= most else None
+
+    def add(
+        self, caller: str | None, scope: bytes, time_ms: int, oldest: int, limits: KeyLimits
+    ) -> None:
+        """Count a key. Without a caller, it counts against no share."""
+        slices = self.slices
+        self.release(oldest)  # Or a replica that has not done so would continue an expired slice.
+        if not slices or time_ms - slices[-1].first_ms > limits.period_ms // SLICES:
+            slices.append(Slice(time_ms, time_ms))
+        newest = slices[-1]
+        newest.last_ms = time_ms
+        newest.keys += 1
+        self._total += 1
+        if caller is not None:
+            _count(newest.callers, caller)
+            _count(newest.scopes, scope + caller.encode())
+
+    def release(self, oldest: int) -> None:
+        while self.slices and self.slices[0].last_ms < oldest:
+            self._total -= self.slices.pop(0).keys
+
+    def fullest(self, oldest: int) -> Fullest:
+        scopes, callers = Counter[bytes](), Counter[str]()
+        for each in self._live(oldest):
+            scopes.update(each.scopes)
+            callers.update(each.callers)
+        caller = max(callers, key=callers.__getitem__, default="")
+        return Fullest(max(scopes.values(), default=0), callers[caller], caller)
+
+    def _live(self, oldest: int) -> list[Slice]:
+        return [each for each in self.slices if each.last_ms >= oldest]
+
+
+def _count(counters: dict[_Name, int], name: _Name) -> None:
+    if name in counters:
+        counters[name] += 1
+    elif len(counters) < COUNTERS:
+        counters[name] = 1
+    else:
+        rest = {other: count - 1 for other, count in counters.items() if count > 1}
+        counters.clear()
+        counters.update(rest)
