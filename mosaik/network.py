@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from mosaik.groups import Group, Groups
     from mosaik.groups.key_uses import KeyUses
     from mosaik.groups.status.roster import Roster
+    from mosaik.groups.witness import WitnessFiles
     from mosaik.monitoring import Monitor
     from mosaik.monitoring.app import MonitoringApp
     from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -168,6 +169,8 @@ class Network:
         self._etcd = HostPort.parse(etcd) if etcd else None
         self._make_transport = transport or self._tls
         self._discovery_config = discovery
+        #: `mosaik node` sets this before the start, if it runs a command.
+        self._witness_files: WitnessFiles | None = None
         self._handlers = _Handlers()
         self._running: _Running | None = None
         self._closed = False
@@ -615,6 +618,7 @@ class _GroupsNode:
         self._discovery = running.discovery
         self.badges: Final = running.discovery.badges
         self.key_uses: Final = running.key_uses
+        self.witness_files: Final = network._witness_files  # pyright: ignore[reportPrivateUsage]
         self.accept: Final = handlers.add
         self.bootstrap_status: Final = running.discovery.bootstrap_status
         self.neighbours: Final = running.discovery.neighbours

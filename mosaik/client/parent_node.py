@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik._system.locked_files import LockedFiles
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 from mosaik.transport.address import HostPort
@@ -30,6 +31,7 @@ class _ParentNode(msgspec.Struct, frozen=True):
     arguments: dict[str, Any]
     #: The ``MOSAIK_CONFIG`` that the command inherits. Another value is the command's own choice.
     inherited_file: str | None = None
+    witness_files: LockedFiles | None = None
 
 
 def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -42,15 +44,29 @@ def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def describe_node(config_file: str | None, arguments: Mapping[str, Any]) -> dict[str, str]:
+def describe_node(
+    config_file: str | None, arguments: Mapping[str, Any], witness_files: LockedFiles | None = None
+) -> dict[str, str]:
     """Return the environment variables for the command of a node with this file and these overrides."""
-    node = _ParentNode(config_file, client_arguments(arguments), os.environ.get(PATH_VARIABLE))
+    inherited_file = os.environ.get(PATH_VARIABLE)
+    node = _ParentNode(config_file, client_arguments(arguments), inherited_file, witness_files)
     return {_VARIABLE: msgspec.json.encode(node).decode()}
 
 
 def has_parent_node() -> bool:
     """Return True if this process runs under ``mosaik node``."""
     return bool(os.environ.get(_VARIABLE))
+
+
+def parent_witness_files() -> LockedFiles | None:
+    """Return the directory in which the parent node's member testifies; see `mosaik.groups.witness`.
+
+    Every client may look there, however it was configured, because a file is named after its cluster.
+    """
+    try:
+        return msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode).witness_files
+    except (KeyError, msgspec.MsgspecError):
+        return None
 
 
 def load_client_config(path: str | os.PathLike[str] | None) -> Config:

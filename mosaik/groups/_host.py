@@ -7,6 +7,7 @@ from typing import Any, Protocol
 from mosaik._util.predecessor import PredecessorWait
 from mosaik.discovery import BootstrapStatus
 from mosaik.groups.key_uses import KeyUses
+from mosaik.groups.witness import WitnessFiles
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
@@ -66,6 +67,11 @@ class HostNode(Protocol):
 
     @property
     def key_uses(self) -> KeyUses: ...
+
+    @property
+    def witness_files(self) -> WitnessFiles | None:
+        """The directory that the node shares with its workers, if it has any."""
+        ...
 
     def entry(self) -> SignedPeerEntry: ...
 

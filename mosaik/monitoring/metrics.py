@@ -124,6 +124,7 @@ _BACKUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[BackupReport], float]]]]
 _COUNTERS: Final = {
     "entries_applied": "Log entries applied.",
     "commands_failed": "Commands that raised an exception.",
+    "queries_witnessed": "Strong queries that a worker's witness confirmed without a round.",
     "elections": "Terms in which this node was a candidate.",
     "leader_changes": "Times that this node learned of a leader.",
     "store_failures": "Failures after which a store was reopened.",

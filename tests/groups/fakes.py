@@ -18,6 +18,7 @@ from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
 from mosaik.groups.key_uses import KeyUses
+from mosaik.groups.witness import WitnessFiles
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
@@ -93,6 +94,7 @@ class FakeNode:
         self.secret = SecretKey.generate()
         self.peer = self.secret.peer
         self.key_uses = KeyUses()
+        self.witness_files: WitnessFiles | None = None
         self.badges: Badges = _Credulous(self.peer)
         self.network_id = world.network
         self.durable = durable

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik.groups import Group
+from mosaik.groups.witness import WitnessFiles
 
 
 class Controls:
@@ -15,12 +16,14 @@ class Controls:
         stop: Set to stop the node.
         renew: Set to reload the keys and tickets.
         is_shutdown: Whether ``leave_on_shutdown`` applies to the stop. It does not to a restart.
+        witness_files: The directory that the node shares with its workers, if it has any.
     """
 
     def __init__(self) -> None:
         self.stop: Final = asyncio.Event()
         self.renew: Final = asyncio.Event()
         self.is_shutdown = True
+        self.witness_files: WitnessFiles | None = None
 
     def listen(self) -> None:
         """Begin to set the events, on the running loop."""

@@ -54,8 +54,14 @@ class Gathering:
             self._payloads, self._parts, self._starts = [], [], []
             self._requests.submit_each(payloads, report)
 
-    def after_barrier(self, waiter: _Waiter) -> None:
-        """Call ``waiter`` with the future of a barrier that starts after this call, once it is done."""
+    def after_barrier(self, waiter: _Waiter, known_index: int = 0) -> None:
+        """Call ``waiter`` with the future of a barrier that starts after this call, once it is done.
+
+        A barrier with a ``known_index`` is not shared, because the index may rest on one client's word.
+        """
+        if known_index:
+            self._requests.catch_up(known_index).add_done_callback(waiter)
+            return
         if self._barrier is None or not self._requests.may_join(self._barrier):
             self._waiters = []
             self._barrier = self._requests.catch_up()

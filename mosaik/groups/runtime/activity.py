@@ -73,6 +73,7 @@ class Counters(msgspec.Struct):
         denied_expired: Connections that were refused or closed because their credential had expired.
         denied_revoked: The same for a revoked credential.
         denied_insufficient: Requests that a client's credential did not cover.
+        queries_witnessed: Strong queries that this node, as the leader, confirmed by their client's witness.
     """
 
     entries_applied: int = 0
@@ -92,6 +93,7 @@ class Counters(msgspec.Struct):
     denied_expired: int = 0
     denied_revoked: int = 0
     denied_insufficient: int = 0
+    queries_witnessed: int = 0
 
 
 class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):

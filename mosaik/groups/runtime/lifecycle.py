@@ -98,6 +98,7 @@ from mosaik.groups.runtime.snapshots.resume import (
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
+from mosaik.groups.witness import WitnessPublisher
 from mosaik.primitives.hard_state import LogId
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage import GroupLog
@@ -390,6 +391,7 @@ class RunningGroup:
             self.opened = opened
             self.files.attach(opened)
             self.guard.attach(opened.describe().url, opened.logs_with_commands)
+            self._allow_witnesses(opened)
             self._driver.attach(core, opened)
             self._repair_fetcher.reader = opened.read_for_repair
             if self.shipper is not None:
@@ -429,6 +431,11 @@ class RunningGroup:
                 await self.snapshots.wait_idle()
             finally:
                 await opened.close()
+
+    def _allow_witnesses(self, opened: OpenedLog) -> None:
+        is_exclusive = self.port.is_store_exclusive = opened.store.is_exclusive
+        files = self.node.witness_files if is_exclusive else None
+        self._driver.witness = None if files is None else WitnessPublisher(files)
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)

@@ -49,7 +49,7 @@ from mosaik.errors import (
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
-from mosaik.storage.contract import Description, LogIdentity
+from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch, Rewrites
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
@@ -281,6 +281,13 @@ class EngineStore:
     def is_remote(self) -> bool:
         """True if another process can take the store over unnoticed; see `check`."""
         return self.remote is not None and self._engine is not None
+
+    @property
+    def is_exclusive(self) -> bool:
+        """True if no other process can use the store while this one lives and has it open."""
+        # A local store has a watermark if and only if it has a lock file.
+        is_volatile = Capability.KILL_SAFE not in self._description.capabilities
+        return self.remote is None and (self._watermark is not None or is_volatile)
 
     @property
     def header(self) -> Header | None:

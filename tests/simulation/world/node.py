@@ -18,6 +18,7 @@ from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups,
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
 from mosaik.groups.key_uses import KeyUses
+from mosaik.groups.witness import WitnessFiles
 from mosaik.machines import Map, NoOp, StateMachine
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import EntryKind
@@ -94,6 +95,7 @@ class _SimHost:
         self.peer: Final = transport.peer
         self.network_id: Final = NETWORK_ID
         self.key_uses: Final = KeyUses()
+        self.witness_files: WitnessFiles | None = None
         self.badges: Final = discovery.badges
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None

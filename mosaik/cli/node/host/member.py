@@ -48,6 +48,7 @@ class _Supervised(Controls):
     def __init__(self, launch: Launch) -> None:
         super().__init__()
         self.is_shutdown = False
+        self.witness_files = launch.witness_files
         self.load: Final = partial(load_config, launch.config_file, launch.arguments)
         self._launch: Final = launch
         self._notify: Final = EventWriter().report

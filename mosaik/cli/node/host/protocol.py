@@ -12,6 +12,8 @@ from typing import Any
 
 import msgspec
 
+from mosaik._system.locked_files import LockedFiles
+
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True):
     """How to run a member. It goes through the pipe, because a storage URL may hold a password.
@@ -22,6 +24,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
         arguments: The settings that override the file.
         reloads: Whether each edit is deployed.
         is_successor: Whether another member still runs. This one then checks its code, and waits.
+        witness_files: The directory that the members share with the command; see `mosaik.groups.witness`.
     """
 
     directory: str
@@ -29,6 +32,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
     arguments: dict[str, Any]
     reloads: bool
     is_successor: bool = False
+    witness_files: LockedFiles | None = None
 
 
 class Request(StrEnum):

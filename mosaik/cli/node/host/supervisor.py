@@ -33,6 +33,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._system.locked_files import temporary_locked_files
 from mosaik._system.orphans import adopt_orphans, reap_orphans
 from mosaik._system.ports import free_ports
 from mosaik._system.signals import HANGUP_SIGNALS, OTHER_SIGNALS, STOP_SIGNALS, on_signals
@@ -82,12 +83,17 @@ def run_host(
     _warn_of_data_in_release(directory, arguments["network.data_dir"])
     if key_file := arguments.get("group.key_file"):  # The command may change its directory.
         arguments["group.key_file"] = os.path.join(directory, key_file)
-    launch = Launch(
-        directory=directory, config_file=config_file, arguments=arguments, reloads=reloads
-    )
-    environ = os.environ | describe_node(config_file, arguments)
     grace = config.consensus.task_grace_period or 0.0
-    return asyncio.run(_Supervisor(launch, grace).run(command, environ))
+    with temporary_locked_files() as witness_files:
+        launch = Launch(
+            directory=directory,
+            config_file=config_file,
+            arguments=arguments,
+            reloads=reloads,
+            witness_files=witness_files,
+        )
+        environ = os.environ | describe_node(config_file, arguments, witness_files)
+        return asyncio.run(_Supervisor(launch, grace).run(command, environ))
 
 
 def _working_directory() -> str:
