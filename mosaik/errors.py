@@ -49,6 +49,7 @@ MosaikError
 ├── Rejected                      the state machine refused a command or query; the group continues
 │   ├── DuplicateKey              two records would have the same key in a unique index
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
+│   ├── RejectionUnavailable      the command was rejected, but its error is no longer known
 │   ├── PermissionDenied          the caller's credential is insufficient, expired or revoked
 │   └── OutOfRange                a collection has no such index, or nothing to pop
 ├── CommandFailed                 the command raised an exception; it had no effect
@@ -105,6 +106,7 @@ __all__ = [
     "ProtocolViolation",
     "QueryOffline",
     "Rejected",
+    "RejectionUnavailable",
     "RemoteTraceback",
     "DuplicateKey",
     "ResultUnavailable",
@@ -393,6 +395,7 @@ class BatchRejected(GroupError):
 
     Attributes:
         results: For each command in order, its result, its `Rejected` or its `CommandFailed`.
+            A `ResultUnavailable` stands for a result that was not kept.
     """
 
     def __init__(self, message: str, *, results: Sequence[Any]) -> None:
@@ -424,6 +427,8 @@ class ImportStopped(GroupError):
 
 class ResultUnavailable(GroupError):
     """The command was applied, but its result was not kept for the retry, or cannot be sent.
+
+    A command that was rejected raises `RejectionUnavailable` instead.
 
     Attributes:
         index: The log index at or before which the command was applied.
@@ -588,6 +593,13 @@ class IdempotencyConflict(Rejected):
 
     Usually a retry has built an argument anew. The message names the command's fields that have a
     default factory, such as `uuid4`.
+    """
+
+
+class RejectionUnavailable(Rejected):
+    """The command was rejected or has failed, but its error was not kept for the retry, or cannot be read.
+
+    The command had no effect. It is to a rejection what `ResultUnavailable` is to a result.
     """
 
 

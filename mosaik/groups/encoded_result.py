@@ -7,6 +7,7 @@ import msgspec
 from mosaik.errors import CodecError
 from mosaik.groups.results import result_unreadable
 from mosaik.state_machine.protocol.returned import ReturnedReader
+from mosaik.state_machine.values.result_codec import is_error
 
 
 class EncodedResult(msgspec.Struct, frozen=True, gc=False):
@@ -17,8 +18,9 @@ class EncodedResult(msgspec.Struct, frozen=True, gc=False):
     returned: ReturnedReader
 
     def decode(self, command: object) -> Any:
-        """Return the result, or a `ResultUnavailable` if this code cannot read it."""
+        """Return the result, or the error of `result_unreadable` if this code cannot read it."""
         try:
             return self.returned.read_result(self.encoded, command)
         except CodecError as error:
-            return result_unreadable(self.index, f"this code cannot read its result: {error}")
+            reason = f"this code cannot read its result: {error}"
+            return result_unreadable(self.index, reason, is_rejected=is_error(self.encoded))

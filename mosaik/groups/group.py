@@ -223,6 +223,7 @@ class Group(Generic[C, Q, R]):
                 262,144 commands or 256 MiB are already waiting on this node.
             OutcomeUnknown: The command timed out or its session expired. It may have been applied.
             ResultUnavailable: The command was applied, but its result was not kept for the retry.
+            RejectionUnavailable: It was rejected, but its error was not kept for the retry.
             ClusterLost: A majority of a volatile group lost the log, or this node's store was
                 rolled back.
             GroupTerminated: The group has ended on this node, or this handle is closed.

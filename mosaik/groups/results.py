@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
-from mosaik.errors import ERROR_RESULTS, BatchRejected, MosaikError, ResultUnavailable
+from mosaik.errors import (
+    ERROR_RESULTS,
+    BatchRejected,
+    MosaikError,
+    OutcomeUnknown,
+    RejectionUnavailable,
+    ResultUnavailable,
+)
 from mosaik.primitives.position import Index, IndexRange
+from mosaik.state_machine.values.result_codec import NO_OUTCOME, is_error
 
 R = TypeVar("R")
 T = TypeVar("T")
 
-_NOT_RESULTS: Final = (*ERROR_RESULTS, ResultUnavailable)
+_NOT_RESULTS: Final = (*ERROR_RESULTS, ResultUnavailable, OutcomeUnknown)
 
 
 class Consistency(StrEnum):
@@ -116,14 +124,28 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
         """Do nothing. The coroutine protocol requires this method."""
 
 
-def result_unreadable(index: int, reason: object) -> ResultUnavailable:
-    """Return the error for a command whose result exists, but cannot reach its caller as it is."""
+def result_unreadable(index: int, reason: object, *, is_rejected: bool = False) -> MosaikError:
+    """Return the error for a command whose result or error exists, but cannot reach its caller."""
+    if is_rejected:
+        return RejectionUnavailable(f"not applied: rejected at index {index}. But {reason}")
     message = f"the command was applied at index {index}; do not repeat it. But {reason}"
     return ResultUnavailable(message, index=index)
 
 
-def result_unavailable(index: int) -> ResultUnavailable:
-    """Return the error for a duplicate whose cached result was dropped, or could not be encoded."""
+def result_unavailable(index: int, encoded: bytes, commands: Sequence[Any]) -> MosaikError:
+    """Return the error for a duplicate whose cached result is a stand-in, or cannot be decoded."""
+    if encoded == NO_OUTCOME:
+        return OutcomeUnknown(
+            f"outcome unknown: the command ran at or before index {index}, but this member no "
+            "longer knows whether it was rejected; check before retrying",
+            commands,
+        )
+    if is_error(encoded):
+        return RejectionUnavailable(
+            f"not applied: the command was rejected at or before index {index}. Its error was not "
+            "kept: it made room for newer results, was purged, or cannot be read. To try the "
+            "command again, use a new idempotency key"
+        )
     return ResultUnavailable(
         f"the command was applied at or before index {index}; do not repeat it. Its result was not "
         "kept: it made room for newer results, was purged, or its class is not in the machine's "
@@ -133,15 +155,16 @@ def result_unavailable(index: int) -> ResultUnavailable:
 
 
 def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[Any]) -> None:
-    """Resolve the future of applied commands with their range, or fail it with `BatchRejected`."""
+    """Resolve the future of applied commands with their range, or with an error that is true of all."""
     if not any(issubclass(cls, _NOT_RESULTS) for cls in {*map(type, results)}):
         pending.set_result(AppliedRange(first, last, results))
         return
-    rejections = [each for each in results if isinstance(each, _NOT_RESULTS)]
-    for each in rejections:
-        if isinstance(each, ResultUnavailable):
-            pending.set_exception(each)
-            return
+    errors = [each for each in results if isinstance(each, _NOT_RESULTS)]
+    unknown = [each for each in errors if isinstance(each, OutcomeUnknown)]
+    rejections = [each for each in errors if isinstance(each, ERROR_RESULTS)]
+    if unknown or not rejections:
+        pending.set_exception((unknown or errors)[0])
+        return
     error = BatchRejected(
         f"{len(rejections)} of {len(results)} commands were rejected or failed, and the others "
         f"took effect; see `results`. The first error: {rejections[0]!r}",

@@ -120,7 +120,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
             raise CodecError(f"entry {self.index} was read without a codec; open the log with one")
         header, command = unwrap(self.sealed[HEADER_SIZE:])
         if header is not None and header.op is not SessionOp.COMMAND:
-            raise CodecError(f"entry {self.index} holds no command: it {header}")
+            raise CodecError(f"entry {self.index} holds no command: {header}")
         return self._decode(command)
 
     @property

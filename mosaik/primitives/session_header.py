@@ -21,6 +21,9 @@ byte, so replicas handle them as one `SessionRun` and parse only the first.
 Operations 5 and 8 belong to no session, so their numbers are 0. An encoded `Access` follows those of
 operation 5, and a step of a purge those of operation 8.
 
+Operation 9 is a *repeat*: operation 2 or 4 without its command. A leader logs that in place of a command
+which it expects to be skipped, so that arguments which a purge has erased do not return to the disks.
+
 The member that serves a client with a credential puts a *stamp* before each of its payloads, with or
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
 
@@ -74,6 +77,7 @@ class SessionOp(IntEnum):
     CLOSE = 3
     ACCESS = 5
     PURGE = 8
+    REPEAT = 9
 
 
 _COMMAND: Final = int(SessionOp.COMMAND)
@@ -123,7 +127,8 @@ class SessionHeader(NamedTuple):
         if self.op is SessionOp.CLOSE:
             return f"closes session {self.session}"
         sender = f" of {self.caller!r}" if self.caller else ""
-        return f"session {self.session}{sender}, number {self.sequence}"
+        numbers = f"session {self.session}{sender}, number {self.sequence}"
+        return f"{numbers}, without its command" if self.op is SessionOp.REPEAT else numbers
 
 
 class SessionRun(Struct, gc=False):
@@ -172,8 +177,16 @@ class SessionId(NamedTuple):
 def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
     """Prefix an encoded command with a session header."""
     op, *numbers, key, caller, change = header
-    head = _HEAD.pack(SESSION_MARK, _KEYED if key else op, *numbers)
+    head = _HEAD.pack(SESSION_MARK, _KEYED if key and op is SessionOp.COMMAND else op, *numbers)
     return stamp(caller) + head + key + change + command
+
+
+def without_command(payload: bytes) -> bytes:
+    """Return the repeat for the submitted command of a session, and any other payload as it is."""
+    header, _ = unwrap(payload)
+    if header is None or header.op is not SessionOp.COMMAND:
+        return payload
+    return wrap(header._replace(op=SessionOp.REPEAT))
 
 
 def stamp(caller: str) -> bytes:
@@ -263,6 +276,12 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
                 f"a change of the {op.name.lower()} record has the numbers of a session"
             )
         return SessionHeader(op, 0, caller=caller, change=payload[size:]), b""
+    if op is SessionOp.REPEAT:
+        size = len(payload)
+        if size not in (_SIZE, _KEYED_SIZE):
+            raise CodecError(
+                f"a repeat of {size} bytes; it has {_SIZE}, or {_KEYED_SIZE} with a key"
+            )
     key = payload[_SIZE:size]
     header = SessionHeader(op, session, epoch, first_unanswered, sequence, key, caller)
     return header, payload[size:]

@@ -45,6 +45,9 @@ _ANSWERS: Final[dict[type, HttpError]] = {
     errors.IdempotencyConflict: HttpError(
         409, True, "the idempotency key was used for a different request"
     ),
+    errors.RejectionUnavailable: HttpError(
+        409, True, "the request was refused and had no effect; the reason is not available"
+    ),
     errors.BatchRejected: HttpError(409, False, "a part of the request was refused"),
     errors.LockUnavailable: HttpError(409, True, "the resource is locked"),
     errors.Compacted: HttpError(410, True, "these events are no longer kept"),
@@ -55,7 +58,7 @@ _ANSWERS: Final[dict[type, HttpError]] = {
     errors.TooManyKeys: HttpError(429, True, "too many requests; try again later"),
     errors.CommandFailed: HttpError(500, True, "internal error; the request had no effect"),
     errors.ResultUnavailable: HttpError(
-        500, False, "the request took effect, but its result is not available"
+        410, False, "the request took effect, but its result is not available"
     ),
     errors.Offline: _UNAVAILABLE,
     errors.QueryOffline: _UNAVAILABLE,
@@ -78,11 +81,11 @@ def http_error(error: Exception) -> HttpError:
     | 400 | `InvalidIdempotencyKey` | |
     | 403 | `PermissionDenied` | |
     | 409 | Any other `Rejected`, `LockUnavailable` | `BatchRejected` |
-    | 410 | `Compacted`, `NotRetained` | |
+    | 410 | `Compacted`, `NotRetained` | `ResultUnavailable`: the request took effect |
     | 413 | | `FrameTooLarge` |
     | 422 | | `CodecError` |
     | 429 | `TooManyKeys` | |
-    | 500 | `CommandFailed` | `ResultUnavailable`, and every exception that is not listed |
+    | 500 | `CommandFailed` | Every exception that is not listed |
     | 503 | Any other `Offline`, `QueryOffline` | `OutcomeUnknown`, `GroupTerminated`, `ClusterLost` |
     | 503 | `VersionNotInForce`, `DialError` | `LeaseLost`, `StreamClosed`, any other `NetworkError` |
 

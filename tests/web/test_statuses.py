@@ -15,9 +15,11 @@ from tests.client.member import member
 EXPECTED = {
     (400, True): "InvalidIdempotencyKey",
     (403, True): "PermissionDenied",
-    (409, True): "Rejected DuplicateKey IdempotencyConflict OutOfRange LockUnavailable",
+    (409, True): "Rejected DuplicateKey IdempotencyConflict OutOfRange LockUnavailable "
+    "RejectionUnavailable",
     (409, False): "BatchRejected",
     (410, True): "Compacted NotRetained",
+    (410, False): "ResultUnavailable",
     (413, False): "FrameTooLarge",
     (422, False): "CodecError",
     (429, True): "TooManyKeys",
@@ -25,7 +27,7 @@ EXPECTED = {
     (
         500,
         False,
-    ): """MosaikError ConfigError InternalError InvalidTicket GroupError ResultUnavailable
+    ): """MosaikError ConfigError InternalError InvalidTicket GroupError
         ApplyError GroupMismatch WrongKey AdminDisabled UnknownMember StorageError StorageUnavailable
         InvalidBatch CorruptEntry StorageFull StorageLocked StorageMismatch UnexpectedStore
         StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed ImportStopped""",

@@ -23,7 +23,7 @@ _CONSEQUENCES: Final = (
     "A purge keeps the current state. On every member, it destroys for good:",
     "  - the history and all events so far; a watcher that is behind gets Compacted",
     "  - restores to earlier points, except from backups that you have already taken",
-    "  - cached results; a repeated command gets ResultUnavailable, and is not applied again",
+    "  - cached results; a repeated command learns only whether it was applied or rejected",
 )
 _BACKUPS: Final = "  - every earlier point of the continuous backup"
 _PAUSE: Final = (

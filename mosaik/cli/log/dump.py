@@ -33,7 +33,7 @@ from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.membership import configuration_codec
-from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
+from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.record_changes import describe_record_changes
 from mosaik.schema.recorded import read_record, require_well_formed, revision_of
@@ -267,7 +267,8 @@ def _decode_command(command: bytes) -> Any:
 def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     """Return the JSON fields of a command's effects, or none. Raise `ValueError` if they are malformed."""
     encoded, submitted = split_effects(payload)
-    if encoded is None or command_of(submitted) is None:
+    header, _ = unwrap(submitted)
+    if encoded is None or (header and header.op not in (SessionOp.COMMAND, SessionOp.REPEAT)):
         return {}
     if not encoded:
         return {"status": "not_run"}

@@ -14,7 +14,7 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
-from mosaik.state_machine.values.result_codec import ResultCodec
+from mosaik.state_machine.values.result_codec import ResultCodec, is_error
 from mosaik.state_machine.values.unknown import mark_literals
 from mosaik.transport.contract import MAX_FRAME
 
@@ -27,6 +27,10 @@ _error_codec: Final[Codec[tuple[str, str]]] = PlainCodec(tuple[str, str])
 results_codec: Final[Codec[Sequence[Any]]] = PlainCodec(
     list[bool | int | float | bytes | None], limit=MAX_FRAME
 )
+
+
+class UnreadableRejection(CodecError):
+    """The client cannot decode the error with which a call was rejected, or has failed."""
 
 
 class OutcomeCodec:
@@ -96,9 +100,8 @@ class OutcomeCodec:
                 else:
                     results.append(returned.read_result(item, request))
             except CodecError as error:
-                results.append(
-                    CodecError(f"the client cannot decode the result: {error}. {_REMEDY}")
-                )
+                cls = UnreadableRejection if is_error(item) else CodecError
+                results.append(cls(f"the client cannot decode the result: {error}. {_REMEDY}"))
         return list(map(self._mark, results, requests)) if may_have_new_literals else results
 
     def _mark(self, result: Any, request: Any) -> Any:

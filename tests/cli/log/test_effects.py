@@ -49,6 +49,7 @@ async def test_dump_shows_each_command_with_its_outcome(
     assert main(dump) == 0
     text = capsys.readouterr().out
     assert """succeeded {"@":"issue","shares":4} -> '25%'""" in text
+    assert "number 2, without its command" in text
     assert 'rejected {"@":"issue","shares":-1} -> too few' in text
     assert 'failed {"@":"issue","shares":0} -> ZeroDivisionError' in text
     assert "bytes of changes" in text

@@ -28,6 +28,7 @@ from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
+from tests.planting import returns
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -290,6 +291,7 @@ def session_retry_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
 
     original = SessionTable.admit
     patch.setattr(SessionTable, "admit", admit)
+    returns(SessionTable.is_repeat, False).plant(patch)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=3)

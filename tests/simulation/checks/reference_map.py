@@ -94,16 +94,21 @@ class ReferenceSessions:
             self._epoch += 1
         began, _, finished = self._sessions[header.session]
         finished = max(finished, header.first_unanswered - 1)
-        is_next = header.op is SessionOp.COMMAND and header.sequence == finished + 1
+        is_command = header.op in (SessionOp.COMMAND, SessionOp.REPEAT)
+        is_next = is_command and header.sequence == finished + 1
         self._sessions[header.session] = began, time_ms, finished + is_next
         # A forward jump of the leader's clock ages every session and key.
         for session, (began, last_used, _) in list(self._sessions.items()):
             if time_ms - last_used > SESSION_MS:
                 del self._sessions[session]
                 self._horizon = max(self._horizon, began + 1)
-        if is_next and (key := header.key[:KEY_SIZE]):
-            if key in self._keys and time_ms - self._keys[key] <= SESSION_MS:
-                return False
+        key = header.key[:KEY_SIZE]
+        if key in self._keys and time_ms - self._keys[key] <= SESSION_MS:
+            return False
+        if is_next and header.op is SessionOp.REPEAT:
+            self.take_back(header)
+            return False
+        if is_next and key:
             self._keys[key] = time_ms
         return is_next
 

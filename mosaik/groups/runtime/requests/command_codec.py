@@ -14,6 +14,7 @@ from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.idempotency_key import hash_key
 from mosaik.primitives.session_header import (
     SESSION_OVERHEAD,
+    SessionOp,
     command_of,
     commands_of,
     fingerprint_of,
@@ -155,10 +156,14 @@ class CommandCodec:
     def _command_in(self, payload: bytes) -> bytes | None:
         require_no_effects(payload)
         command = command_of(payload)
-        # No limit and no permission would apply to these bytes.
-        if command is None and unwrap(payload)[1]:
+        if command is not None:
+            return command
+        header, rest = unwrap(payload)
+        if rest:  # No limit and no permission would apply to these bytes.
             raise CodecError("a session entry without a command is followed by data")
-        return command
+        if header is not None and header.op is SessionOp.REPEAT:
+            raise CodecError("a repeat came without its command, which only the leader may omit")
+        return None
 
     def check_command(self, command: bytes) -> Any:
         """Do `check` for a command without any header."""

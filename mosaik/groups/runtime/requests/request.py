@@ -43,7 +43,7 @@ _MAX_JOINED_BYTES: Final = 256 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
-_REFUSALS: Final = (*ERROR_RESULTS, VersionNotInForce, ResultUnavailable, Offline)
+_REFUSALS: Final = (*ERROR_RESULTS, VersionNotInForce, ResultUnavailable, Offline, OutcomeUnknown)
 
 
 def count_fitting(payloads: Sequence[bytes], start: int, commands: int, room: int) -> int:

@@ -248,7 +248,9 @@ class OwnSession:
             elif isinstance(outcome.result, KeysFull):
                 request.on_applied(index, [TooManyKeys(str(outcome.result), request.commands)])
             elif isinstance(outcome.result, UnavailableResult):
-                request.on_applied(outcome.applied_at, [result_unavailable(outcome.applied_at)])
+                applied_at, encoded = outcome.applied_at, outcome.result.encoded
+                error = result_unavailable(applied_at, encoded, request.commands)
+                request.on_applied(applied_at, [error])
             else:
                 name_generated_fields(outcome.result, request.commands)
                 request.on_applied(outcome.applied_at, [outcome.result])
@@ -259,6 +261,8 @@ class OwnSession:
         reason = "this node's session has expired" if has_ended else "an earlier command failed"
         if isinstance(outcome, Deferred):
             reason, self._is_deferred = str(outcome), True
+        elif outcome is Skipped.NO_COMMAND:
+            reason = "its idempotency key had just expired"
         self._on_failure(skipped, reason, is_unknown=False)
         if has_ended:
             self._forget_id()

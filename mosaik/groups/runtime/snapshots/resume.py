@@ -42,6 +42,7 @@ from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.state_machine.values.result_codec import NO_OUTCOME
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
@@ -151,7 +152,7 @@ async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
 
 
 class _Scan:
-    """The session table and the metadata up to ``index``. The results that it caches are all unavailable."""
+    """The session table and the metadata up to ``index``. It does not know how each command has ended."""
 
     def __init__(self, machine: AnyMachine, index: int, metadata: SnapshotMetadata) -> None:
         self.index = index
@@ -171,7 +172,7 @@ class _Scan:
                 self.sessions.keys.change_limits(limits_after(self.metadata), entry.time_ms)
             header = entry.session if entry.kind is EntryKind.COMMAND else None
             if header and self.sessions.admit(header, entry.index, entry.time_ms) is None:
-                self.sessions.record(header, entry.index, entry.time_ms, [None], {0: b""})
+                self.sessions.record(header, entry.index, entry.time_ms, [None], {0: NO_OUTCOME})
         self.index = entries[-1].index
         self.sessions.keys.tidy(entries[-1].time_ms)
         self.metadata = msgspec.structs.replace(self.metadata, time_ms=entries[-1].time_ms)

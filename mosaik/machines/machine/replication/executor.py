@@ -9,7 +9,7 @@ from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import ReplicaExecutor
-from mosaik.groups.runtime.machine.session_table import Deferred, SessionTable
+from mosaik.groups.runtime.machine.session_table import Deferred, SessionTable, Skipped
 from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import StagedParts
@@ -47,8 +47,11 @@ class EffectsExecutor(ReplicaExecutor):
         self._first = chunk.first
         results = super().apply(replace(chunk, payloads=list(payloads)), version, until)
         outcomes = self._outcomes[: len(results)]
-        if sum(map(bool, self._effects[: len(results)])) != sum(map(bool, outcomes)):
+        ran = sum(map(bool, outcomes))
+        if sum(map(bool, self._effects[: len(results)])) != ran:
             raise InternalError(f"the leader ran a command from {chunk.first} on that is refused")
+        if ran < len(results) and Skipped.NO_COMMAND in results:
+            _refuse_missing(chunk.first + results.index(Skipped.NO_COMMAND))
         self._counts.record_named(chunk.first, chunk.times_ms, outcomes)
         self._effects = ()
         return results

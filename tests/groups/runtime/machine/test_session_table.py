@@ -288,7 +288,7 @@ def test_header_round_trips_and_an_invalid_one_is_refused(key: bytes) -> None:
     entry = seal(EntryKind.COMMAND, 9, 1, 0, SessionId(7, 5).header(2, 3, key) + b"\x05", 0)
     entry._decode = lambda payload: payload[0]
     assert (entry.session, entry.command, entry.payload) == (header, 5, wrap(header, b"\x05"))
-    for broken in (b"\xc1", wrap(header)[:-1], b"\xc1\x09" + wrap(header)[2:]):
+    for broken in (b"\xc1", wrap(header)[:-1], b"\xc1\x7f" + wrap(header)[2:]):
         with pytest.raises(CodecError):
             unwrap(broken)
 

@@ -99,7 +99,7 @@ class ReplayExecutor(ReplicaExecutor):
 
     def _encode_all(self, results: list[Any], encoded: dict[int, bytes] | None) -> None:
         if encoded is not None and not ATOMS.issuperset(map(type, results)):
-            encode = self._sessions.codec.encode
+            encode = self._sessions.codec.encode_for_retry
             encoded.update(
                 (at, encode(it)) for at, it in enumerate(results) if type(it) not in ATOMS
             )
@@ -143,7 +143,7 @@ class ReplayExecutor(ReplicaExecutor):
                 except ERROR_RESULTS as rejection:
                     result = detach(rejection)
                 if encoded is not None and type(result) not in ATOMS:
-                    encoded[len(results)] = self._sessions.codec.encode(result)
+                    encoded[len(results)] = self._sessions.codec.encode_for_retry(result)
                 results.append(result)
                 if clock() > until:
                     self._report_if_slow([command], context.cursor.index, until)

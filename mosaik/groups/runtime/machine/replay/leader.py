@@ -6,6 +6,7 @@ from mosaik.consensus import Consensus, Refused, Submit
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose, Upgrade
 from mosaik.groups.runtime.machine.replay.clock import LeaderClock
+from mosaik.groups.runtime.machine.replay.repeats import RepeatFilter
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.primitives.entry import EntryKind
@@ -14,7 +15,7 @@ from mosaik.state_machine.protocol.state_machine import Timers
 
 
 class ReplayLeader:
-    """Passes commands and versions to the core as they are, and runs the machine's ``timers``."""
+    """Passes commands and versions to the core, and runs the machine's ``timers``."""
 
     runs_migrations = False
 
@@ -25,14 +26,14 @@ class ReplayLeader:
         self._timers = timers
         self._applier = applier
         self._propose = propose
+        self._repeats = RepeatFilter(port, applier)
         #: Runs the machine's timers while this node is the leader.
         self._clock: LeaderClock | None = None
 
     def submit(
         self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
     ) -> None:
-        token = self._port.expect(reply)
-        self._port.inbox.append(Submit(token, payloads, is_forwarded=is_forwarded))
+        self._repeats.submit(payloads, reply, is_forwarded=is_forwarded)
 
     def on_client_commands(self) -> None:
         pass
@@ -55,6 +56,7 @@ class ReplayLeader:
 
     def follow_leadership(self) -> None:
         """Run the machine's timers if this node is the leader and has applied an entry of its term."""
+        self._repeats.follow_leadership()
         view, timers = self._port.view, self._timers
         if timers is None or view is None or not view.is_leader or self._applier.is_suspended:
             self._stop_clock()
@@ -64,14 +66,15 @@ class ReplayLeader:
                 self._clock = LeaderClock(timers, view.term, self._propose)
 
     def schedule_work(self) -> None:
+        if self._repeats.waiting:
+            self._repeats.advance()
         if self._clock is not None:
             self._port.turns.request_by(self._clock.poll(self._applier.applied))
 
     def on_applied(self) -> None:
-        if self._timers is not None:
-            if self._clock is None:
-                self.follow_leadership()
-            self.schedule_work()
+        if self._timers is not None and self._clock is None:
+            self.follow_leadership()
+        self.schedule_work()
 
     @property
     def task_runner(self) -> None:

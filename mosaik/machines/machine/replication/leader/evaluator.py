@@ -17,7 +17,7 @@ applied state is replaced.
 
 **Admission comes first.** The tip has a fork of the session table, which the same code feeds with the same
 entries as a replica's. A duplicate, a known idempotency key, a gap or a revoked caller is appended without
-running, and gets its answer when it is applied.
+running and without its arguments, and gets its answer when it is applied.
 
 **Nothing leaves the tip.** Its entries may never commit. So even a rejection or a failure is logged, and
 reaches the caller from the applied log. Queries, watches and snapshots see only the applied state. If the

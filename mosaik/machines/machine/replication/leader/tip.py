@@ -19,7 +19,12 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandSt
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, InternalCommand
-from mosaik.primitives.session_header import EFFECTS_OVERHEAD, SESSION_OVERHEAD, with_effects
+from mosaik.primitives.session_header import (
+    EFFECTS_OVERHEAD,
+    SESSION_OVERHEAD,
+    with_effects,
+    without_command,
+)
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.state_machine import ApplyContext
@@ -98,7 +103,12 @@ class Tip(Executor):
         self.index += done
         effects, self._effects = self._effects, {}
         numbered = enumerate(payloads[:done], position.index)
-        return [with_effects(effects.get(index, b""), payload) for index, payload in numbered]
+        return [
+            with_effects(effects[index], payload)
+            if index in effects
+            else with_effects(b"", without_command(payload))
+            for index, payload in numbered
+        ]
 
     def _refork_if_due(self) -> None:
         applier = self._applier

@@ -1,0 +1,169 @@
+"""`RepeatFilter`, with which the leader of a `StateMachine` logs a repeat without its command.
+
+Theory of operation
+-------------------
+A purge erases the arguments of earlier commands, and a repeat of one must not write them again. So the
+leader looks each command up in its applied session table. If the sequence number or the idempotency key is
+used up, it logs only the header.
+
+That is a guess, because the table lags behind the log. The log decides, and both mistakes are safe. A
+repeat that keeps its command is skipped as usual. A new command that has lost it is skipped too, uses up
+nothing, and is sent again. That happens if its key expires on the way.
+
+The first mistake must not happen across a purge. So a batch waits, with all batches behind it, while the
+table may lack commands from before one:
+
+* A member that has done its part of a purge has a snapshot from after its beginning. The commands of
+  sessions wait until the state is restored from that.
+* A key may be repeated at any time, also while only the other members have done their part. So a command
+  with a key also waits until the entries of earlier terms and all steps of a purge are applied.
+
+A `Machine` needs none of this. Its leader has the session table as of the end of its log.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from mosaik.consensus import Accepted, Refused, Submit
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
+from mosaik.primitives.session_header import (
+    SessionHeader,
+    SessionOp,
+    count_without_session,
+    has_key,
+    session_runs,
+    stamp_of,
+    unwrap,
+    without_command,
+)
+from mosaik.storage.page_file import UnreadablePage
+
+#: Waiting batches with more bytes are refused. Senders that wait for their replies stay far below it.
+_MAX_WAITING_BYTES: Final = 256 << 20
+#: Keys are looked up this many milliseconds before the estimated log time, which may be ahead of an entry's.
+_MARGIN_MS: Final = 1000
+
+
+class _Batch(NamedTuple):
+    payloads: Sequence[bytes]
+    reply: Callable[[Reply], None]
+    is_forwarded: bool
+
+
+class RepeatFilter:
+    """Passes batches of commands to the core in order, without the commands of known repeats.
+
+    Attributes:
+        waiting: The batches that wait for the applier. While there are any, call `advance` in each turn.
+    """
+
+    def __init__(self, port: CorePort, applier: Applier) -> None:
+        self._port: Final = port
+        self._applier: Final = applier
+        self._clock: Final = asyncio.get_running_loop().time
+        self.waiting: Final[deque[_Batch]] = deque()
+        self._waiting_bytes = 0
+        self._refuse_at = 0.0
+        self._leadership: LeaderTerm | None = None
+        #: The end of the last batch in this term that has a step of a purge.
+        self._purge_index = 0
+
+    def submit(
+        self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
+    ) -> None:
+        """Append valid commands, now or when they can be looked up. ``reply`` is never called at once."""
+        batch = _Batch(payloads, reply, is_forwarded)
+        if not self.waiting:
+            if self._try_append(batch):
+                return
+            # Before the senders give up with an unknown outcome.
+            self._refuse_at = self._clock() + self._port.settings.forward_timeout / 2
+        self.waiting.append(batch)
+        self._waiting_bytes += sum(map(len, payloads))
+
+    def follow_leadership(self) -> None:
+        """Refuse the waiting batches if the term in which they arrived has ended."""
+        if (leadership := self._port.leadership) != self._leadership:
+            self._leadership = leadership
+            self._purge_index = 0
+            self._refuse_waiting("this replica is not the leader")
+
+    def advance(self) -> None:
+        """Append the first waiting batch if that is possible now, or refuse all if they wait in vain."""
+        if self._try_append(self.waiting[0]):
+            self._waiting_bytes -= sum(map(len, self.waiting.popleft().payloads))
+            self._port.turns.request()
+        elif self._clock() >= self._refuse_at or self._waiting_bytes > _MAX_WAITING_BYTES:
+            self._refuse_waiting("the leader is still applying its log")
+        else:
+            self._port.turns.request_by(self._refuse_at)
+
+    def _refuse_waiting(self, reason: str) -> None:
+        self._waiting_bytes = 0
+        while self.waiting:
+            self.waiting.popleft().reply(Refused(0, None, reason))
+
+    def _try_append(self, batch: _Batch) -> bool:
+        """Pass a batch to the core. Return False if it must wait."""
+        payloads, reply = list(batch.payloads), batch.reply
+        at = 0
+        while (at := self._skip_new(payloads, at)) < len(payloads):
+            header, _ = unwrap(payloads[at])
+            assert header is not None
+            if header.op is SessionOp.PURGE:
+                reply = partial(self._on_purge_step, batch.reply)
+            elif header.op is SessionOp.COMMAND:
+                if self._must_wait(header):
+                    return False
+                if self._is_repeat(header):
+                    payloads[at] = without_command(payloads[at])
+            at += 1
+        token = self._port.expect(reply)
+        self._port.inbox.append(Submit(token, payloads, is_forwarded=batch.is_forwarded))
+        return True
+
+    def _skip_new(self, payloads: list[bytes], start: int) -> int:
+        """Return the position of the next payload that needs a look of its own. Nearly none does."""
+        while start < len(payloads) and not has_key(payloads[start]):
+            rest, stamp = payloads[start:], stamp_of(payloads[start])
+            count = count_without_session(rest, stamp)
+            if not count and self._is_restored():
+                awaits, runs = self._applier.sessions.awaits, session_runs(rest, stamp)
+                new = takewhile(lambda run: awaits(run.session, run.sequence), runs)  # noqa: B023
+                count = sum([run.count for run in new])
+            if not count:
+                break
+            start += count
+        return start
+
+    def _is_restored(self) -> bool:
+        view, applier = self._port.view, self._applier
+        return (
+            view is not None and applier.applied >= view.pruned_index and not applier.is_suspended
+        )
+
+    def _must_wait(self, header: SessionHeader) -> bool:
+        view, last = self._port.view, self._applier.last_id
+        if view is None or not view.is_leader:
+            return False  # The core refuses it.
+        is_behind = last.term != view.term or last.index < self._purge_index
+        return not self._is_restored() or (bool(header.key) and is_behind)
+
+    def _is_repeat(self, header: SessionHeader) -> bool:
+        core = self._port.core
+        estimate_ms = 0 if core is None else core.log_time(self._clock()) - _MARGIN_MS
+        time_ms = self._applier.context_at(estimate_ms).time_ms
+        try:
+            return self._applier.sessions.is_repeat(header, time_ms)
+        except UnreadablePage:
+            return True  # The other members can tell.
+
+    def _on_purge_step(self, reply: Callable[[Reply], None], answer: Reply) -> None:
+        if isinstance(answer, Accepted):
+            self._purge_index = answer.first + answer.count - 1
+        reply(answer)
