@@ -70,6 +70,19 @@ def forward_logs(when: Callable[[], bool]) -> None:
         logging.getLogger(name).filters.insert(0, forward)
 
 
+class _WaitExpired(Exception):
+    """Ends a wait. No exception of the caller's own timeouts can be mistaken for it."""
+
+
+def wait_readable(descriptor: int, timeout: float) -> bool:
+    """Let other greenlets run until a socket is readable. Return False after ``timeout`` seconds."""
+    try:
+        import_module("gevent.socket").wait_read(descriptor, timeout, _WaitExpired())
+    except _WaitExpired:
+        return False
+    return True
+
+
 class Latch:
     """An event that any thread sets once, and that its creator waits for.
 

@@ -9,6 +9,8 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
+from mosaik._system.gevent import has_gevent, wait_readable
+
 #: Seconds between two looks at a socket. Windows' timers are no finer.
 _POLL_INTERVAL: Final = 0.016
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
@@ -69,6 +71,27 @@ async def until_readable(sock: socket.socket) -> None:
         await ready.wait()
     finally:
         unwatch()
+
+
+class Readability:
+    """Lets a thread or a greenlet wait until a socket has data, or has been shut down."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._descriptor = sock.fileno()
+        self._poll: Callable[[float], object] | None = None
+        # Except on Windows, `select` fails for a descriptor above 1023.
+        if sys.platform != "win32" and not has_gevent():
+            poll = select.poll()
+            poll.register(sock, select.POLLIN)
+            self._poll = poll.poll
+
+    def wait(self, timeout: float) -> bool:
+        """Return False if ``timeout`` seconds pass first."""
+        if has_gevent():
+            return wait_readable(self._descriptor, timeout)
+        if self._poll is None:
+            return bool(select.select([self._descriptor], [], [], timeout)[0])
+        return bool(self._poll(1000 * timeout))
 
 
 class _Poller:

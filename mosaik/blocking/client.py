@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik import client as aio
+from mosaik._util.spans import has_span
 from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Executing, call, waits
-from mosaik.blocking.limits import Failure, dial_failure, query_failure
+from mosaik.blocking.limits import Failure, Limit, dial_failure, query_failure
 from mosaik.blocking.loop import current
+from mosaik.client.calls import Read
+from mosaik.client.direct import NOT_TRIED, Unfinished
 from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import Consistency, QueryResultAt
+from mosaik.groups.tracing import trace_blocking_query
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
@@ -139,10 +144,7 @@ class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
         timeout: Seconds | None = None,
     ) -> Any:
         """Run a read-only query on a member; see `mosaik.Client.query`."""
-        limit = self._limit(query_failure, timeout, query=query)
-        return call(
-            self, lambda client: client.query(query, consistency, timeout=timeout), limit=limit
-        )
+        return self._query(query, consistency, timeout, with_index=False)
 
     @overload
     def query_at(
@@ -164,10 +166,27 @@ class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
         timeout: Seconds | None = None,
     ) -> QueryResultAt[Any]:
         """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
-        limit = self._limit(query_failure, timeout, query=query)
-        return call(
-            self, lambda client: client.query_at(query, consistency, timeout=timeout), limit=limit
-        )
+        result: QueryResultAt[Any] = self._query(query, consistency, timeout, with_index=True)
+        return result
+
+    def _query(
+        self, query: Any, consistency: Consistency, timeout: Seconds | None, *, with_index: bool
+    ) -> Any:
+        current().admit_caller()
+        client = self._unwrap()
+        read = client._prepare_query(query, consistency, timeout, with_index=with_index)  # pyright: ignore[reportPrivateUsage]
+        if has_span():
+            return trace_blocking_query(client._machine, query, partial(self._read, client, read))  # pyright: ignore[reportPrivateUsage]
+        return self._read(client, read)
+
+    def _read(self, client: aio.Client[C, Q, R], read: Read) -> Any:
+        """Try a query on this thread. Unless that gives its result, it continues on the event loop."""
+        direct = client._direct  # pyright: ignore[reportPrivateUsage]
+        outcome = NOT_TRIED if direct is None else direct.attempt(read)
+        if not isinstance(outcome, Unfinished):
+            return outcome
+        limit = Limit(read.timeout - outcome.elapsed, partial(query_failure, query=read.query))
+        return call(self, lambda client: client._resume_query(read, outcome), limit=limit)  # pyright: ignore[reportPrivateUsage]
 
     def __enter__(self) -> Self:
         try:

@@ -3,8 +3,9 @@
 Theory of operation
 -------------------
 The asynchronous objects live on one event loop, in a daemon thread that the first call starts. A call
-becomes a task or a future there, and the caller waits on a lock. Heartbeats and lease renewals therefore continue
-whatever the caller's thread does. The loop is uvloop's if that is installed.
+becomes a task or a future there, and the caller waits on a lock. Heartbeats and lease renewals therefore
+continue whatever the caller's thread does. The loop is uvloop's if that is installed. Only the first attempt
+at a client's lone query stays on the caller's thread; see `mosaik.client.direct`.
 
 *Interruption.* A signal handler can raise in the waiting thread at any moment. The task is then
 cancelled. If it has already succeeded, the caller will never see the result, so the call's ``undo``
@@ -219,7 +220,8 @@ class LoopThread:
     def _is_on_loop(self) -> bool:
         return threading.get_native_id() == self._thread
 
-    def _start(self) -> None:
+    def admit_caller(self) -> None:
+        """Raise the error of `run` if the calling thread may not use a handle now."""
         if self._is_on_loop():
             raise ConfigError(
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
@@ -227,6 +229,9 @@ class LoopThread:
             )
         if self._is_exiting:
             _cut_off_call()
+
+    def _start(self) -> None:
+        self.admit_caller()
         with self._starting:
             if self._loop is None:
                 loop = new_event_loop()

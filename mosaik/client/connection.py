@@ -52,6 +52,8 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeer
 from mosaik.primitives.ticket import Ticket
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.transport.contract import CloseReason, Link, Transport
+from mosaik.transport.direct import DirectLink
+from mosaik.transport.tls import TlsTransport
 
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
@@ -121,6 +123,11 @@ class Connection:
 
     ``differences`` is how ``machine`` differs from the member's. The constructor raises `GroupMismatch` if
     they cannot work together.
+
+    Attributes:
+        ended: Set when the link has closed.
+        has_direct_call: A thread waits for the same member on a direct connection.
+        max_silence: The seconds within which the checks notice a silent member.
     """
 
     def __init__(
@@ -141,6 +148,9 @@ class Connection:
         self._loop = asyncio.get_running_loop()
         interval = welcome.election_timeout / _SILENT_CHECKS
         self._interval = min(max(interval, _MIN_CHECK_INTERVAL), _MAX_CHECK_INTERVAL)
+        self.max_silence: Final = (_SILENT_CHECKS + 1) * self._interval
+        self.ended: Final = asyncio.Event()
+        self.has_direct_call = False
         self._timer: asyncio.TimerHandle | None = None
         self._silent_checks = 0
         self._progress = (0.0, 0)
@@ -182,10 +192,11 @@ class Connection:
             if self._timer is not None:
                 self._timer.cancel()
             on_close(code, reason)
+            self.ended.set()
 
         def check() -> None:
             self._timer = self._loop.call_later(self._interval, check)
-            self._check(is_waiting=is_waiting())
+            self._check(is_waiting=self.has_direct_call or is_waiting())
 
         self._timer = self._loop.call_later(self._interval, check)
         self.lanes = Lanes(self.link, on_frame)
@@ -286,6 +297,22 @@ async def connect(
         raise
 
 
+async def connect_directly(
+    transport: TlsTransport, main: Connection, credentials: Credentials
+) -> tuple[DirectLink, Connection]:
+    """Do `connect` for a second link to the member of ``main``. The connection is not to be started."""
+    entry = _own_entry(credentials)
+    link = await transport.dial_direct(main.link, _CONNECT_TIMEOUT)
+    try:
+        welcome, expires = await _exchange_proofs(
+            link, main.address, credentials, entry, answer_codec, is_direct=True
+        )
+        return link, Connection(link, main.address, welcome, expires, credentials.machine)
+    except BaseException:  # includes cancellation
+        link.release()
+        raise
+
+
 async def authenticate(
     transport: Transport,
     address: str,
@@ -299,36 +326,48 @@ async def authenticate(
     Returns:
         The link, the member's answer, and the Unix time at which the member's tickets expire.
     """
-    network, secret, key, machine, _, validators, _ = credentials
     entry = _own_entry(credentials)
     link = await transport.dial(address, protocol, avoid=met or (), timeout=_CONNECT_TIMEOUT)
     if met is not None:
         met.add(link.remote)
     try:
-        signed = transcript(link, secret.peer, network)
-        if isinstance(key, Credential):
-            proof, claims = key.proof(signed), key.claims
-        else:
-            proof, claims = prove(key, link, secret.peer, network, by_client=True), b""
-        signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
-        hint = key_hint(key.lineage, link)
-        hello = Hello(proof, signature, version, entry.raw, hint, claims)
-        link.send(hello_codec.encode(hello))
-        answer = await _receive_answer(link, address, answers, key)
-        if isinstance(key, Credential):
-            is_member = key.is_from_member(signed, answer.proof)
-        else:
-            expected = prove(key, link, secret.peer, network, by_client=False)
-            is_member = hmac.compare_digest(answer.proof, expected)
-        if not is_member:
-            raise DialError(f"{address} did not prove the group key", DialCause.WRONG_PEER)
-        if isinstance(answer, Refusal):
-            raise _refusal_error(address, answer, secret)
-        expires = _check_member(link, address, answer, validators)
+        answer, expires = await _exchange_proofs(link, address, credentials, entry, answers)
     except BaseException:  # includes cancellation
         link.close(CloseReason.CANCELLED, "the client ended the handshake")
         raise
     return link, answer, expires
+
+
+async def _exchange_proofs(
+    link: Link,
+    address: str,
+    credentials: Credentials,
+    entry: SignedPeerEntry,
+    answers: Codec[W | Refusal],
+    *,
+    is_direct: bool = False,
+) -> tuple[W, float]:
+    network, secret, key, machine, _, validators, _ = credentials
+    signed = transcript(link, secret.peer, network)
+    if isinstance(key, Credential):
+        proof, claims = key.proof(signed), key.claims
+    else:
+        proof, claims = prove(key, link, secret.peer, network, by_client=True), b""
+    signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
+    hint = key_hint(key.lineage, link)
+    hello = Hello(proof, signature, version, entry.raw, hint, claims, is_direct)
+    link.send(hello_codec.encode(hello))
+    answer = await _receive_answer(link, address, answers, key)
+    if isinstance(key, Credential):
+        is_member = key.is_from_member(signed, answer.proof)
+    else:
+        expected = prove(key, link, secret.peer, network, by_client=False)
+        is_member = hmac.compare_digest(answer.proof, expected)
+    if not is_member:
+        raise DialError(f"{address} did not prove the group key", DialCause.WRONG_PEER)
+    if isinstance(answer, Refusal):
+        raise _refusal_error(address, answer, secret)
+    return answer, _check_member(link, address, answer, validators)
 
 
 def _own_entry(credentials: Credentials) -> SignedPeerEntry:

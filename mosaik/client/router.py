@@ -75,7 +75,7 @@ class Router:
         *,
         mdns: bool = False,
     ) -> None:
-        self._transport = transport
+        self.transport: Final = transport
         self._search: MemberSearch[Connection] = MemberSearch(
             lambda address, met: connect(
                 transport, address, credentials, met, partial(self._search.deferral, address)
@@ -100,7 +100,7 @@ class Router:
         await asyncio.wait([self._task])
         if (connection := self._dispatcher.connection) is not None:
             connection.link.close(CloseReason.SUCCESS, "the client was closed")
-        await self._transport.close()
+        await self.transport.close()
 
     async def _run(self) -> None:
         while True:

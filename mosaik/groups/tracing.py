@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypeVar
 
 from msgspec import Meta
 
@@ -26,6 +26,8 @@ from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import unwrap
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+
+T = TypeVar("T")
 
 #: The most contexts in a table, which then holds about 12 MiB at most.
 MAX_CONTEXTS: Final = 16 * 1024
@@ -48,6 +50,37 @@ def trace_call(
     submit: Callable[[bytes], Pending[Any]],
 ) -> Pending[Any]:
     """Call ``submit`` with the trace context to send, in a span that ends with its future."""
+    span = _start_call(operation, machine, calls)
+    runs_on_leader = internals_of(machine).commands is not None
+    try:
+        pending = submit(span.context if runs_on_leader else b"")
+    except BaseException as error:
+        span.end(error)
+        raise
+    if pending.done():
+        _on_done(span, pending)
+    else:
+        pending.add_done_callback(partial(_on_done, span))
+    return pending
+
+
+def trace_blocking_query(
+    machine: StateMachine[Any, Any, Any], query: object, run: Callable[[], T]
+) -> T:
+    """Call ``run`` in the span that `trace_call` gives a query."""
+    span = _start_call("query", machine, [query])
+    try:
+        result = run()
+    except BaseException as error:
+        _end_call(span, error)
+        raise
+    _end_call(span, None)
+    return result
+
+
+def _start_call(
+    operation: str, machine: StateMachine[Any, Any, Any], calls: Sequence[object]
+) -> Span:
     attributes: dict[str, str | int] = {
         "db.system.name": "mosaik",
         "db.namespace": type(machine).__name__,
@@ -59,28 +92,21 @@ def trace_call(
         name = f"{operation} {target}"
     if len(calls) > 1:
         attributes["db.operation.batch.size"] = len(calls)
-    span = Span(name, "CLIENT", attributes)
-    runs_on_leader = internals_of(machine).commands is not None
-    try:
-        pending = submit(span.context if runs_on_leader else b"")
-    except BaseException as error:
-        span.end(error)
-        raise
-    if pending.done():
-        _end_call(span, pending)
-    else:
-        pending.add_done_callback(partial(_end_call, span))
-    return pending
+    return Span(name, "CLIENT", attributes)
 
 
-def _end_call(span: Span, pending: asyncio.Future[Any]) -> None:
+def _on_done(span: Span, pending: asyncio.Future[Any]) -> None:
     # After `exception()`, asyncio would no longer log the error of a call that nobody awaits.
     error = asyncio.CancelledError() if pending.cancelled() else pending._exception  # pyright: ignore[reportPrivateUsage]
+    if error is None and isinstance(pending.result(), Applied):
+        span.set("mosaik.log.index", int(pending.result()))
+    _end_call(span, error)
+
+
+def _end_call(span: Span, error: BaseException | None) -> None:
     if isinstance(error, Rejected):  # The machine has answered as it should.
         span.set("db.response.status_code", type(error).__name__)
         error = None
-    elif error is None and isinstance(pending.result(), Applied):
-        span.set("mosaik.log.index", int(pending.result()))
     span.end(error)
 
 

@@ -41,7 +41,8 @@ def main(when: str, loop: str, address: str) -> None:
     from mosaik.blocking import KV, Client, Lock
     from mosaik.errors import QueryOffline
     from mosaik.machines import KeyValue
-    from tests.blocking.support import KEY
+    from mosaik.machines.key_value.requests import GetRevision
+    from tests.blocking.support import KEY, direct_of, open_direct
 
     def connect(address: str, timeout: float = 30) -> Client[Any, Any, Any]:
         return Client("test", bootstrap=[address], key=KEY, machine=KeyValue(), timeout=timeout)
@@ -72,6 +73,18 @@ def main(when: str, loop: str, address: str) -> None:
         with gevent.Timeout(0.1, False):
             lock.acquire()
         assert lock.state().waiters == 0
+    open_direct(client, GetRevision())
+    direct = direct_of(client)
+    direct.lanes.send = lambda _: None  # No reply comes, so only another greenlet can end the wait.
+    direct.main.max_silence = 1000
+    reading = gevent.spawn(client.query, GetRevision(), timeout=1000)
+    gevent.sleep(0)
+    assert direct.main.has_direct_call
+    reading.kill()
+    assert direct.link.closed
+    open_direct(client, GetRevision())
+    client.query(GetRevision())
+    assert not direct_of(client).link.closed
     try:
         KV(connect("localhost:1", timeout=0.2)).get(when)
     except QueryOffline:

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import os
+import stat
 import sys
 import threading
 import time
@@ -17,7 +18,8 @@ from mosaik.blocking import KV, Client, Lock, Network
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError, LeaseLost
 from mosaik.machines import KeyValue
-from tests.blocking.support import ALONE, KEY, join, until
+from mosaik.machines.key_value.requests import GetRevision
+from tests.blocking.support import ALONE, KEY, direct_of, join, open_direct, until
 
 
 def connect(address: str) -> Client[Any, Any, Any]:
@@ -34,9 +36,13 @@ def fork_with_client(address: str) -> None:
     events = kv.watch("forked/", since=kv.revision())
     assert events.poll(0) is None
     with client, lock as lease:
+        open_direct(client, GetRevision())
+        direct = direct_of(client)
         if (child := os.fork()) == 0:
             gc.collect()
             assert client.peer != parent
+            assert not stat.S_ISSOCK(os.fstat(direct.link._stream.socket.fileno()).st_mode)
+            open_direct(client, GetRevision())
             assert not lease.is_held
             with suppress(LeaseLost):
                 lease.check()
@@ -46,6 +52,8 @@ def fork_with_client(address: str) -> None:
             Lock(connect(address), "left by the child").acquire()
             sys.exit()  # This leaves both blocks, and runs the exit handlers.
         wait_for(child)
+        client.query(GetRevision())
+        assert not direct.link.closed
         kv.put("forked/parent", b"")
         assert [next(events).key, next(events).key] == ["forked/child", "forked/parent"]
         holder = lock.state().holder

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from mosaik import ConsensusConfig, GroupKey
-from mosaik.blocking import Group, Network
+from mosaik.blocking import Client, Group, Network
+from mosaik.blocking.handle import unwrap
 from mosaik.machines import StateMachine
 
 C = TypeVar("C")
@@ -23,6 +24,22 @@ def join(network: Network, key: GroupKey, machine: StateMachine[C, Q, R]) -> Gro
     group = stage.with_state_machine(machine).join()
     group.when(timeout=20).online()
     return group
+
+
+def direct_of(client: Client[Any, Any, Any]) -> Any:
+    """Return a client's direct connection, or None."""
+    reads = unwrap(client)._direct
+    return reads and reads._connection
+
+
+def open_direct(client: Client[Any, Any, Any], query: object) -> None:
+    """Repeat a query until the client has a direct connection."""
+
+    def is_open() -> bool:
+        client.query(query)
+        return (direct := direct_of(client)) is not None and not direct.link.closed
+
+    until(is_open, pause=0.001)
 
 
 def until(condition: Callable[[], object], within: float = 20, pause: float = 0.01) -> None:

@@ -223,15 +223,27 @@ class ClientAcceptor:
         if expires is None:
             return Refusal(proof, RefusalCause.TICKET, NO_TICKET)
         service = self._service(family[0])
-        status, limit = service.publish_status(), self._limit_reached()
+        status, limit = service.publish_status(), self._find_room(hello)
         if limit or status.draining:
             return _unavailable(family[0], proof, limit or status.problem)
         service.admit(link, hello, proved, entry, min(expires, proved.expires))
         return None
 
-    def _limit_reached(self) -> str:
-        """Return the limit that keeps the node from serving another client, or an empty string."""
+    def _find_room(self, hello: Hello) -> str:
+        """Return the limit that keeps the node from serving another link, or an empty string.
+
+        A direct connection never costs a client its admission. It is accepted only below half of the
+        limits, and closed when a client needs the room.
+        """
         count = sum(map(len, self._services.values()))
+        if hello.is_direct:
+            return self._limit_reached(2 * count) and "it has too many clients for a second link"
+        limit = self._limit_reached(count)
+        if limit and any(service.make_room() for service in self._services.values()):
+            return ""
+        return limit
+
+    def _limit_reached(self, count: int) -> str:
         if count >= self._limits.max_clients:
             return f"it serves at most {self._limits.max_clients} clients ([clients] max_clients)"
         files = open_files_limit()
