@@ -20,13 +20,14 @@ import struct
 import sys
 import tempfile
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-_MEMORY_FILE_SYSTEM: Final = "/dev/shm"  # noqa: S108 - only with `mkdtemp`
+_MEMORY_FILE_SYSTEM: Final = "/dev/shm"  # noqa: S108 - names in it are random
+_PREFIX: Final = "mosaik-witness-"
 #: The most bytes of a file that are read.
-MAX_SIZE: Final = 256
+_MAX_SIZE: Final = 256
 
 if sys.platform == "linux":
     import fcntl
@@ -59,7 +60,7 @@ class LockedFile:
     def read(self) -> bytes:
         """Return the contents. Raises `OSError`."""
         if sys.platform == "linux":
-            return os.pread(self._descriptor, MAX_SIZE, 0)
+            return os.pread(self._descriptor, _MAX_SIZE, 0)
         else:
             raise _unsupported()
 
@@ -129,15 +130,38 @@ def _unsupported() -> OSError:
 @contextmanager
 def temporary_locked_files() -> Generator[LockedFiles | None]:
     """Create a directory in memory, and delete it afterwards. Yield None if this system cannot have one."""
-    path = ""
-    if sys.platform == "linux":
+    files = None
+    with ExitStack() as cleanup:
         with suppress(OSError):
-            path = tempfile.mkdtemp(prefix="mosaik-", dir=_MEMORY_FILE_SYSTEM)
-    if not path:
-        yield None
-        return
-    try:
-        os.chmod(path, 0o711)  # noqa: S103 - a reader may run as another user, and knows the name
-        yield LockedFiles(path, os.stat(path).st_uid)
-    finally:
-        shutil.rmtree(path, ignore_errors=True)
+            _delete_abandoned()
+            draft = tempfile.mkdtemp(dir=_MEMORY_FILE_SYSTEM)
+            cleanup.callback(shutil.rmtree, draft, ignore_errors=True)
+            cleanup.enter_context(_lock_directory(draft))
+            os.chmod(draft, 0o711)  # noqa: S103 - a reader may run as another user, and knows the name
+            path = f"{_MEMORY_FILE_SYSTEM}/{_PREFIX}{os.urandom(8).hex()}"
+            os.rename(draft, path)  # Only now, or another process could take it for abandoned.
+            cleanup.callback(shutil.rmtree, path, ignore_errors=True)
+            files = LockedFiles(path, os.stat(path).st_uid)
+        yield files
+
+
+def _delete_abandoned() -> None:
+    """Delete the directories of processes that were killed."""
+    for name in os.listdir(_MEMORY_FILE_SYSTEM):
+        if name.startswith(_PREFIX):
+            path = f"{_MEMORY_FILE_SYSTEM}/{name}"
+            with suppress(OSError), _lock_directory(path):
+                shutil.rmtree(path)
+
+
+@contextmanager
+def _lock_directory(path: str) -> Generator[None]:
+    if sys.platform == "linux":
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            yield
+        finally:
+            os.close(descriptor)
+    else:
+        raise _unsupported()

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from mosaik import GroupKey
-from mosaik.client.parent_node import describe_node, load_client_config
+from mosaik._system.locked_files import LockedFiles
+from mosaik.client.parent_node import describe_node, load_client_config, parent_witness_files
 from mosaik.client.settings import read_settings
 
 CONFIG = """
@@ -47,3 +48,13 @@ def test_file_that_the_command_names_in_its_environment_replaces_the_nodes(
         assert list(load_client_config(None).network.advertise) == ["127.0.0.1:3"]
     monkeypatch.setenv("MOSAIK_CONFIG", "client.toml")
     assert load_client_config(None).group.key_file == "reader.key"
+
+
+def test_command_finds_the_witness_files_only_under_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert parent_witness_files() is None
+    files = LockedFiles("/somewhere", 1000)
+    ((name, value),) = describe_node(None, {"network.listen": "0.0.0.0:3"}, files).items()
+    monkeypatch.setenv(name, value)
+    assert parent_witness_files() == files
+    monkeypatch.setenv(name, "{")
+    assert parent_witness_files() is None

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -287,7 +288,7 @@ async def test_witnessed_query_waits_until_the_leader_has_applied_its_commits(
         worker = await hosts.worker(hosts.followers[0])
         planted.plant(monkeypatch)
         with monkeypatch.context() as patch:
-            patch.setattr(hosts.leader.running._driver._pacer, "advance", lambda *_: None)
+            patch.setattr(hosts.leader.running._driver._pacer, "advance", Mock())
             await hosts.followers[0].group.execute(ADD)
             query = worker.query(VALUE)
             await until(lambda: hosts.leader.witnessed)
@@ -300,7 +301,7 @@ async def test_lying_client_gets_a_stale_answer_only_for_itself(
     async with three_hosts(tmp_path) as hosts:
         liar, honest = [await hosts.worker(hosts.followers[0]) for _ in range(2)]
         old = hosts.followers[0].evidence()
-        monkeypatch.setattr(liar._dispatcher().witness, "read", lambda _: old)
+        monkeypatch.setattr(liar._dispatcher().witness, "read", Mock(return_value=old))
         hosts.cut_off_leader(monkeypatch)
         await write_under_new_leader(*hosts.followers)
         answers = await asyncio.gather(read(honest), read(liar), read(honest))

@@ -26,6 +26,7 @@ from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.tasks.store import TaskState
+from mosaik.primitives.testimony import Testimony
 from mosaik.state_machine.values import classes
 from mosaik.storage.store.format.metadata import RecordCodec
 from tests.fuzz.examples import encodings
@@ -67,6 +68,7 @@ def codecs() -> dict[str, Codec[Any]]:
             found[f"{type(machine).__name__}.{part}"] = Codec(getattr(machine, f"{part}_type"))
     found["KeyValue.result"] = Codec(KeyValue().result_type)
     found["effects"] = Codec(CommandEffects)
+    found["testimony"] = Codec(Testimony)
     found["task"] = Codec(TaskState)
     found["class in a value"] = Codec(classes.Header)
     found["operator.status"] = Codec(GroupReport)

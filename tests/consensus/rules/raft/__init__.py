@@ -11,6 +11,7 @@ from tests.consensus.rules.raft import (
     read_index,
     replication,
     transfer,
+    witness,
 )
 
 __all__ = [
@@ -24,4 +25,5 @@ __all__ = [
     "read_index",
     "replication",
     "transfer",
+    "witness",
 ]
