@@ -310,8 +310,24 @@ tests:
         exp_alerts:
           - exp_labels: {job: mosaik, instance: a, code: idempotency_keys_nearly_full, severity: warning}
             exp_annotations:
-              summary: "A group on a has used 80% of its idempotency keys"
+              summary: "A group on a has used 80% of its idempotency keys, or of a share of them"
               description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+
+  - name: MosaikIdempotencyResults
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="idempotency_results_nearly_full",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="idempotency_results_dropped",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikIdempotencyResults
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: idempotency_results_nearly_full, severity: warning}
+            exp_annotations:
+              summary: "a is short of room for the results of idempotency keys"
+              description: "Return smaller results, shorten idempotency_period, or give the node a durable log and a larger data volume."
 
   - name: MosaikTimerFailing
     interval: 15s

@@ -166,8 +166,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A group on {{ $labels.instance }} has used 80% of its idempotency keys"
+          summary: "A group on {{ $labels.instance }} has used 80% of its idempotency keys, or of a share of them"
           description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+
+      - alert: MosaikIdempotencyResults
+        expr: mosaik_problems{code=~"idempotency_results_nearly_full|idempotency_results_dropped|idempotency_keys_in_memory"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is short of room for the results of idempotency keys"
+          description: "Return smaller results, shorten idempotency_period, or give the node a durable log and a larger data volume."
 
       - alert: MosaikTimerFailing
         expr: mosaik_problems{code=~"timer_failed|backfill_stopped|schema_work_stopped"} > 0

@@ -31,6 +31,7 @@ from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_groups
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
 from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.status.roster import Roster
@@ -81,6 +82,7 @@ class Groups:
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
+        self._result_budget = ResultBudget(node.data_dir)
         self._peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._mover = LeaderMover(self._active.values)
@@ -152,6 +154,7 @@ class Groups:
                 storage,
                 policy,
                 rows or self._rows,
+                self._result_budget,
                 backup or self._backup,
                 self._peering,
                 after,

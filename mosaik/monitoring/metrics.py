@@ -95,6 +95,14 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         "Number from which new ones are refused.",
         lambda group: group.settings.get("max_idempotency_keys"),
     ),
+    "idempotency_result_bytes": (
+        "Size of their compressed results.",
+        lambda group: group.idempotency_result_bytes,
+    ),
+    "idempotency_result_budget_bytes": (
+        "Size from which the oldest results are dropped.",
+        lambda group: group.idempotency_result_budget_bytes,
+    ),
     "tasks_held": (
         "1 while tasks are held after a restore.",
         lambda group: group.tasks.held if group.tasks else None,

@@ -1,4 +1,4 @@
-"""`PageFile`: immutable byte strings in one file, for the rows of a `Machine` that are not in memory.
+"""`PageFile`: immutable byte strings in one file, for the rows and idempotency keys that are not in memory.
 
 Theory of operation
 -------------------
@@ -89,6 +89,11 @@ class PageFile:
         """Add an extent to those of the coming `keep_only`."""
         self._kept.append(extent)
 
+    @property
+    def exists(self) -> bool:
+        """True once a write has been attempted, or `keep_only` has found pages."""
+        return bool(self._end)
+
     def keep_only(self, extents: Iterable[bytes]) -> None:
         """Open an existing file, in which all but these distinct extents are free. Call it first."""
         for block, size in map(_POSITION.unpack_from, sorted([*extents, *self._kept])):
@@ -152,7 +157,7 @@ class PageFile:
     def error(self) -> UnreadablePage:
         """Return the error for the `fault`."""
         message = f"the page file {self.path} is corrupt: {self.fault}"
-        remedy = 'The node rebuilds it. If this recurs, check the disk, or set rows = "memory"'
+        remedy = "The node rebuilds it. If this recurs, check the disk"
         return UnreadablePage(f"{message}. {remedy}", is_transient=True)
 
     def _condemn(self, fault: str) -> UnreadablePage:

@@ -144,7 +144,7 @@ def _lines(report: GroupReport) -> list[str]:
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
-        *_format_rows(report),
+        *_format_sizes(report),
         *_format_tasks(report),
         *_format_read_leases(report),
         *_format_backup(report),
@@ -167,11 +167,18 @@ def format_sweep(sweep: SweepReport) -> str:
     )
 
 
-def _format_rows(report: GroupReport) -> list[str]:
-    memory, file = report.row_memory_bytes or 0, report.page_file_bytes
-    if file is None:
-        return [f"rows: {memory / _MIB:,.1f} MiB in memory"] if memory >= _MIB else []
-    return [f"rows: {memory / _MIB:,.1f} MiB in memory, {file / _MIB:,.1f} MiB on disk"]
+def _format_sizes(report: GroupReport) -> list[str]:
+    lines: list[str] = []
+    if (memory := report.row_memory_bytes or 0) >= _MIB:
+        lines.append(f"rows: {memory / _MIB:,.1f} MiB in memory")
+    if (results := report.idempotency_result_bytes) >= _MIB:
+        lines.append(
+            f"idempotency keys: {report.idempotency_keys:,}, whose results take "
+            f"{results / _MIB:,.1f} of {report.idempotency_result_budget_bytes / _MIB:,.0f} MiB"
+        )
+    if report.page_file_bytes is not None:
+        lines.append(f"page file: {report.page_file_bytes / _MIB:,.1f} MiB")
+    return lines
 
 
 def _format_read_leases(report: GroupReport) -> list[str]:

@@ -77,6 +77,7 @@ from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
 from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.port import CorePort
@@ -144,6 +145,7 @@ class RunningGroup:
         storage: StorageChoice,
         policy: SnapshotPolicy,
         row_storage: RowStorage,
+        result_budget: ResultBudget,
         backup: BackupSection,
         peering: Peering,
         after: asyncio.Task[None] | None,
@@ -162,8 +164,9 @@ class RunningGroup:
         self.storage = storage
         self.policy = policy
         self._row_storage = row_storage
+        self._result_budget = result_budget
         self.page_files: PageFiles | None = None
-        """Set at the start, if the rows of a `Machine` are kept in a file."""
+        """Set at the start, if the log is durable and the node has a data directory."""
         #: The snapshots, once the log has been opened. None if the node has no snapshot store.
         self._archive: SnapshotArchive | None = None
         self.handles: Final = HandleCount()
@@ -373,8 +376,10 @@ class RunningGroup:
                     await opened.call(partial(opened.store.record_data_dir, data_dir))
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
+            await self._open_page_files(opened)
             await self._resume_machine(opened)
-            await self._start_page_files(opened)
+            if self.page_files is not None:
+                await self.page_files.start(opened)
             self.is_volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             parameters = replace(parameters, zone=self.node.zone)
@@ -475,7 +480,15 @@ class RunningGroup:
         if (last := self._unverified) is None:
             return
         archive = self._open_archive(opened)
-        found = await find_resume_point(self.machine, last, opened, archive, self.stopping.is_set)
+        found = await find_resume_point(
+            self.machine,
+            last,
+            opened,
+            archive,
+            self.stopping.is_set,
+            store=self.host.applier.sessions.store,
+            checkpoint=await self.page_files.read_sessions(opened) if self.page_files else None,
+        )
         self._unverified = None
         if isinstance(found, ResumePoint):
             log.info("%s: the state machine resumes after index %d", self.config, last.index)
@@ -484,22 +497,23 @@ class RunningGroup:
             message = "%s: rebuilding the state machine, which has applied index %d, because %s"
             log.warning(message, self.config, last.index, found)
 
-    async def _start_page_files(self, opened: OpenedLog) -> None:
-        paging, chosen = self.host.kind.paging, self._row_storage
-        if paging is None or self._served or self.page_files is not None:
+    async def _open_page_files(self, opened: OpenedLog) -> None:
+        if self._served or self.page_files is not None:
             return
-        if root := await choose_directory(self.port, chosen, self.node.data_dir, opened):
+        rows, data_dir = self._row_storage, self.node.data_dir
+        wants_rows = rows.kind == "file" and self.host.kind.paging is not None
+        if root := await choose_directory(self.port, data_dir, opened, wants_rows=wants_rows):
             self.page_files = PageFiles(
                 self.port,
                 self.host,
                 self.snapshots,
                 opened,
-                paging=paging,
                 root=root,
-                memory=chosen.memory,
+                rows=rows,
+                budget=self._result_budget,
                 reopen=self.release_store,
             )
-            await self.page_files.start(opened)
+            await self.page_files.open(opened)
 
     def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
         if self._archive is None:

@@ -18,6 +18,7 @@ from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.io import slow_write_timeout
+from mosaik.groups.runtime.machine.keys.shares import Limit
 from mosaik.groups.runtime.machine.sweep_reports import describe_stop
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
@@ -37,6 +38,15 @@ _MORE_KEYS: Final = (
     "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 )
 
+_FEWER_RESULTS: Final = (
+    "Return smaller results, shorten idempotency_period with `mosaik reconfigure`, or give the node a "
+    "durable log and a larger data volume."
+)
+
+#: The part of a limit for idempotency keys or their results from which the status warns.
+_NEARLY_FULL: Final = 0.8
+#: The bytes of keys and results from which it is a problem that they have no file.
+_MANY_KEY_BYTES: Final = 48 << 20
 #: The most failed timers that a report counts. It is built on the event loop.
 _MAX_COUNTED: Final = 100
 #: Seconds that a due task may wait before that is a problem.
@@ -298,13 +308,31 @@ CATALOG: Final = {
     ),
     "idempotency_keys_full": (
         "critical",
-        "The group remembers {count:,} idempotency keys and its limit is {limit:,}, so it refuses new ones.",
+        "{holder} has {count:,} idempotency keys and its limit is {limit:,}, so its new ones are refused.",
         _MORE_KEYS,
     ),
     "idempotency_keys_nearly_full": (
         "warning",
-        "The group remembers {count:,} idempotency keys, and will refuse new ones at {limit:,}.",
+        "{holder} has {count:,} idempotency keys, and its new ones will be refused at {limit:,}.",
         _MORE_KEYS,
+    ),
+    "idempotency_results_dropped": (
+        "warning",
+        "The results of idempotency keys have exceeded this node's budget of {budget:,.0f} MiB, so it has "
+        "dropped the oldest. Their repeats are still not applied again, but get no result.",
+        _FEWER_RESULTS,
+    ),
+    "idempotency_results_nearly_full": (
+        "warning",
+        "The results of idempotency keys take {size:,.0f} MiB, and this node will drop the oldest at "
+        "{budget:,.0f} MiB.",
+        _FEWER_RESULTS,
+    ),
+    "idempotency_keys_in_memory": (
+        "warning",
+        "Idempotency keys and their results take {size:,.0f} MiB of memory, because this node has no "
+        "durable log or no data directory.",
+        "Give it both, or shorten idempotency_period with `mosaik reconfigure`.",
     ),
     "old_key_in_use": (
         "warning",
@@ -352,7 +380,7 @@ CATALOG: Final = {
     ),
     "pages_not_written": (
         "warning",
-        "The page file cannot be written ({error}), so changed rows stay in memory beyond row_memory.",
+        "The page file cannot be written ({error}), so changed rows and new idempotency keys stay in memory.",
         "Free some space in the data directory, or check its disk. The node continues by itself.",
     ),
     "safe_mode": (
@@ -469,7 +497,8 @@ def find_problems(
         found += _group_problems(running, view, report)
         if tasks is not None and report.online:  # Otherwise its tasks are those of the past.
             found += _task_problems(tasks, is_leader=view.is_leader)
-    size = report.row_memory_bytes if report.page_file_bytes is None else None
+    files = running.page_files
+    size = None if files is not None and files.has_rows else report.row_memory_bytes
     if size and (limit := memory_limit()) and size > _LARGE_SHARE * limit:
         found.append(problem("state_large", size=size >> 20, limit=limit >> 20))
     if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
@@ -574,6 +603,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
     if running.page_files is not None and running.page_files.file.write_error:
         yield problem("pages_not_written", error=running.page_files.file.write_error)
+    yield from _result_problems(running)
     if running.state.has_outdated_code:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)
@@ -588,6 +618,32 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
             yield problem("task_hung", name=name, count=count)
         if names := runner.delaying_functions():
             yield problem("task_delays_node", names=", ".join(names))
+
+
+def _result_problems(running: RunningGroup) -> Iterator[Problem]:
+    keys = running.host.applier.sessions.keys
+    size, budget = keys.result_bytes, running.host.applier.sessions.store.budget
+    if running.host.key_usage().has_dropped_results:
+        yield problem("idempotency_results_dropped", budget=budget / 2**20)
+    elif size >= _NEARLY_FULL * budget:
+        yield problem("idempotency_results_nearly_full", size=size / 2**20, budget=budget / 2**20)
+    if running.page_files is None and keys.page_bytes >= _MANY_KEY_BYTES:
+        yield problem("idempotency_keys_in_memory", size=keys.page_bytes / 2**20)
+
+
+def _key_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield the problem of the table, the credential or the scope that is closest to its limit."""
+    usage, most = running.host.key_usage(), running.host.applier.sessions.keys.limits.count
+    credential = f"The credential {usage.fullest_caller!r}" if usage.fullest_caller else None
+    holders = [
+        ("The group", usage.keys, most),
+        (credential or "The group key", usage.fullest_credential, Limit.CREDENTIAL.of(most)),
+        ("One scope, or one caller without scopes,", usage.fullest_scope, Limit.SCOPE.of(most)),
+    ]
+    holder, count, limit = max(holders, key=lambda each: min(1, each[1] / each[2]))
+    if count >= _NEARLY_FULL * limit:
+        code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
+        yield problem(code, holder=holder, count=count, limit=limit)
 
 
 def _backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
@@ -687,10 +743,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         yield from _zone_problems(report)
     if report.quota_bytes and (report.state_bytes or 0) >= report.quota_bytes:
         yield problem("quota_reached", size=report.state_bytes, quota=report.quota_bytes)
-    limit = running.host.applier.sessions.keys.limits.count
-    if (count := report.idempotency_keys) >= 0.8 * limit:
-        code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
-        yield problem(code, count=count, limit=limit)
+    yield from _key_problems(running)
     yield from _timer_problems(running)
     yield from _sweep_problems(report)
     for member in report.members:

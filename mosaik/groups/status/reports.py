@@ -213,8 +213,13 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             while a snapshot is restored.
         row_memory_bytes: The estimated memory that the rows of a `Machine` and their decoded values take.
             None for another machine, and while a snapshot is restored.
-        page_file_bytes: The size of the page file, or None if this node keeps them all in memory.
+        page_file_bytes: The size of the file for rows and idempotency keys, or None if this node keeps
+            them all in memory.
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
+        idempotency_result_bytes: The room that the compressed results of those keys take on this node.
+        idempotency_result_budget_bytes: The room from which this node drops the oldest results. A node's
+            groups share a tenth of its data volume. A group without a page file has 64 MiB of memory.
+        idempotency_results_dropped: True while a key is remembered whose result was dropped for that.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
         expiries: The end dates of the members' tickets, of up to 100 credentials of this node's clients, and
@@ -277,3 +282,6 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     page_file_bytes: int | None = None
     expiries: tuple[ExpiryReport, ...] = ()
     backup: BackupReport | None = None
+    idempotency_result_bytes: int = 0
+    idempotency_result_budget_bytes: int = 0
+    idempotency_results_dropped: bool = False

@@ -186,7 +186,7 @@ export function sweepView({ kind, name, done, total, fault }) {
 }
 
 export function attributesView(group) {
-  const file = group.page_file_bytes === null ? "" : `, ${bytes(group.page_file_bytes)} on disk`;
+  const file = group.page_file_bytes === null ? "" : `; the page file has ${bytes(group.page_file_bytes)}`;
   return group.attributes
     .toSorted((one, other) => other.size - one.size)
     .map(({ name, rows, size }) => fact(name, `${counted(rows, "row")}, about ${bytes(size)}`))

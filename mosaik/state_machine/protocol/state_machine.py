@@ -319,7 +319,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
         * It continues after that command.
         * It rebuilds the machine with `restore` or `reset` and a replay. That happens if the newest
           snapshot is ahead of the machine, if that snapshot or the log's tail is corrupt, or if a client
-          or an idempotency key may still need the result of a command that followed the snapshot.
+          or an idempotency key may still need the result of a command that followed the snapshot. A group
+          with many keys also takes local checkpoints by `snapshot`, and the newest counts in its place.
         * It stops the group with `StorageMismatch` and leaves the machine untouched, if the log ends
           before that command or has a different entry in its place.
 

@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.keys.table import KeyUsage
 from mosaik.groups.runtime.machine.kind import Hindrance
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
@@ -98,9 +99,9 @@ class MachineHost:
         core = self._port.core
         return 0 if core is None else core.log_time(self._loop.time())
 
-    def count_keys(self) -> int:
-        """Return the number of idempotency keys that have not expired by now."""
-        return self.applier.sessions.keys.count(self._log_time())
+    def key_usage(self) -> KeyUsage:
+        """Return what the idempotency keys that have not expired by now use of their limits."""
+        return self.applier.sessions.keys.usage(self._log_time())
 
     def _catch_up(self) -> Pending[int]:
         return self.requests.catch_up()

@@ -11,7 +11,8 @@ The members take *turns*, which they claim through the log. In its turn, a membe
 
 1. ships what a continuous backup lacks, or else stops holding it. Then it takes ``keep`` snapshots and
    reads each back, so that the usual rules prune the log and delete the others;
-2. restores its page file from a snapshot, which drops free pages and the keys that separate pages;
+2. restores its page file from a snapshot, if it has one. That drops the checkpoint, the free pages with old
+   rows and results, and the keys that separate pages of rows;
 3. has its store rewritten;
 4. logs that it is done, and what it could not reach.
 

@@ -210,7 +210,7 @@ class Purger:
             remains = await self._replace_snapshots(replica, index)
             async with self._group.task_drain.before_transfer():
                 await self._hand_over()
-                await self._rebuild_rows(index)  # That ends the term of a sole voter too.
+                await self._rebuild_pages(index)  # That ends the term of a sole voter too.
             remains += await self._rewrite_store()
             remains += await self._find_copies()
         except GroupTerminated:
@@ -262,10 +262,10 @@ class Purger:
             self._port.resign()
             await asyncio.sleep(POLL)
 
-    async def _rebuild_rows(self, index: int) -> None:
+    async def _rebuild_pages(self, index: int) -> None:
         if (files := self._group.page_files) is None:
             return
-        if self._group.snapshots.restored_index < index:
+        if files.is_used and self._group.snapshots.restored_index < index:
             self._port.is_reopen_planned = True
             files.rebuild(PlannedReopen("the page file is being rebuilt for a purge"))
         while self._applier.is_rebuilding:  # noqa: ASYNC110 - see `POLL`

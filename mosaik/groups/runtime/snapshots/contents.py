@@ -74,8 +74,9 @@ class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
     ``digest`` covers the machine's chunks once `chunks` has ended, and is None without a hasher.
-    ``size`` is the bytes yielded. ``take`` is called in place of the machine's ``snapshot``. With ``pins``,
-    it is a checkpoint: it names the pages of keys that are in the page file, and adds them to the pins.
+    ``size`` is the bytes yielded, and ``machine_size`` those of the machine's chunks. ``take`` is called in
+    place of the machine's ``snapshot``. With ``pins``, it is a checkpoint: it names the pages of keys that
+    are in the page file, and adds them to the pins. Its ``header`` precedes the machine's chunks.
     """
 
     def __init__(
@@ -86,11 +87,13 @@ class Capture:
         isolation: Isolation | None = None,
         take: Callable[[], Iterable[bytes]] | None = None,
         pins: list[object] | None = None,
+        header: bytes = b"",
     ) -> None:
         self._isolated = (isolation or Isolation()).run
         self._machine = machine
         self._rows = chain(sessions.rows, sessions.keys.rows(pins))
-        self.size = 0
+        self._header = header
+        self.size = self.machine_size = 0
         self.digest: bytes | None = None
         with _translate(self._error):
             self._hasher = new_hasher()
@@ -130,7 +133,10 @@ class Capture:
         yield _version_codec.encode(LAYOUT)
         yield from encode_rows(self._rows)
         yield _rows_codec.encode([])
+        if self._header:
+            yield self._header
         for chunk in chain(self._first, self._rest):
+            self.machine_size += len(chunk)
             if self._hasher is not None:
                 self._hasher.update(chunk)
             yield chunk

@@ -7,15 +7,15 @@ The chained checksum in that `LogId` covers all earlier entries, so it tells thi
 another cluster, which reuses the terms and indices. Only committed entries are applied, so a match
 also proves that the log is committed up to there.
 
-The session table and the snapshot metadata are not in the machine. They are rebuilt from the recorded
-snapshot and the entries after it, without calling the machine. That yields everything except the
-results of session commands. Results that were acknowledged since are not needed. If a client or an
-idempotency key may still ask for another one, only a replay can compute it.
+The session table and the snapshot metadata are not in the machine. They are rebuilt from the checkpoint,
+or else from the recorded snapshot, and the entries after it, without calling the machine. That yields
+everything except the results of session commands. Results that were acknowledged since are not needed. If a
+client or an idempotency key may still ask for another one, only a replay can compute it.
 
 There are three outcomes:
 
 * The machine is *resumed* after its last command.
-* It is *rebuilt* like any other machine, from a snapshot or from the start of the log.
+* It is *rebuilt* like any other machine, from a checkpoint, a snapshot or the start of the log.
 * It is *refused* and left untouched, because it holds commands that the log does not have. It may be
   their only copy.
 
@@ -33,17 +33,18 @@ from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, Stor
 from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
 from mosaik.groups.runtime.machine.apply import READ_BYTES, AnyMachine
 from mosaik.groups.runtime.machine.idempotency import limits_after
+from mosaik.groups.runtime.machine.keys.pages import PageStore
 from mosaik.groups.runtime.machine.session_table import (
     SessionImage,
     SessionTable,
 )
 from mosaik.groups.runtime.snapshots import contents
-from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.state_machine.values.result_codec import NO_OUTCOME
 from mosaik.storage import GroupLog
+from mosaik.storage.page_file import UnreadablePage
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
 
@@ -85,33 +86,48 @@ async def find_resume_point(
     opened: OpenedLog,
     archive: SnapshotArchive | None,
     is_stopping: Callable[[], bool],
+    *,
+    store: PageStore,
+    checkpoint: ResumePoint | None,
 ) -> ResumePoint | str:
-    """Return the point at which a machine resumes after ``last``, or the reason why it cannot."""
+    """Return the point at which a machine resumes after ``last``, or the reason why it cannot.
+
+    The pages of keys go to ``store``. A ``checkpoint`` takes the place of the recorded snapshot.
+    """
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     if recovered.last_id.index < last.index <= recovered.suspect:
         return "that entry of the log is corrupt"
     if last.index >= recovered.last_pruned.index:
         await _require_in_log(machine, last, opened)
-    if snapshot is not None and last.index < index_of(snapshot):
+    base = checkpoint or ResumePoint(
+        snapshot.last_included if snapshot else LogId(),
+        snapshot.metadata if snapshot else SnapshotMetadata(),
+        SessionImage.empty(),
+        size=0,
+    )
+    if last.index < base.last.index:
         is_pruned = last.index < recovered.last_pruned.index
-        if is_pruned or await _has_command(opened, last.index + 1, index_of(snapshot)):
-            return f"the snapshot at index {index_of(snapshot)} is newer"
-        last = snapshot.last_included  # The machine has the same state as the snapshot.
-    scan = _Scan(machine, index_of(snapshot), snapshot.metadata if snapshot else SnapshotMetadata())
-    if snapshot is not None:
+        if is_pruned or await _has_command(opened, last.index + 1, base.last.index):
+            return f"the {'checkpoint' if checkpoint else 'snapshot'} at index {base.last.index} is newer"
+        last = base.last  # The machine has the same state there.
+    if checkpoint is None and snapshot is not None:
         if archive is None:
             return "the node has no snapshot store"
         try:
-            rows = await contents.read_sessions(machine, archive, snapshot)
-            scan.sessions.load(rows, limits_after(snapshot.metadata))
+            sessions = await contents.read_sessions(machine, archive, snapshot, store=store)
         except (InvalidSnapshot, SnapshotUnavailable, OSError) as error:
             return f"the sessions cannot be read from the snapshot: {error}"
+        base = base._replace(sessions=sessions)
+    scan = _Scan(SessionTable(machine, store), base)
     while scan.index < last.index:
         if is_stopping():
             return "the group is stopping"
-        await opened.call(lambda: scan.advance(opened.storage, last.index))
+        try:
+            await opened.call(lambda: scan.advance(opened.storage, last.index))
+        except UnreadablePage:
+            return "a page of its idempotency keys is corrupt"
     sessions = scan.sessions.export()
-    if sessions.needs_result_after(index_of(snapshot)):
+    if sessions.needs_result_after(base.last.index):
         return "a session may still ask for a result that only a replay can compute"
     return ResumePoint(last, scan.metadata, sessions, scan.size)
 
@@ -154,11 +170,12 @@ async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
 class _Scan:
     """The session table and the metadata up to ``index``. It does not know how each command has ended."""
 
-    def __init__(self, machine: AnyMachine, index: int, metadata: SnapshotMetadata) -> None:
-        self.index = index
-        self.metadata = metadata
-        self.sessions = SessionTable(machine)
-        self.size = 0
+    def __init__(self, sessions: SessionTable, base: ResumePoint) -> None:
+        sessions.load(base.sessions, limits_after(base.metadata))
+        self.index = base.last.index
+        self.metadata = base.metadata
+        self.sessions = sessions
+        self.size = base.size
 
     def advance(self, group_log: GroupLog[Any], last: int) -> None:
         """Read some more entries, up to ``last``. Call it on the store's thread."""

@@ -94,7 +94,7 @@ class Nodes:
         for group in self.groups.values():
             await group.query(People.totals())
             await group.snapshot()
-            if (files := group._running.page_files) is not None:
+            if (files := group._running.page_files) is not None and files.has_rows:
                 await files._job
         # Without a session, so that the first command's result stays cached.
         await first._running.requests.execute(People.erase(MARK))

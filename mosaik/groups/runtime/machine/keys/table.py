@@ -218,6 +218,10 @@ class KeyTable:
         return self._has_written
 
     @property
+    def result_bytes(self) -> int:
+        return self._results.size
+
+    @property
     def page_bytes(self) -> int:
         """The bytes of all records and closed results, in memory or in the file."""
         return (self._stop - self._first) * _RECORD.size + self._results.size

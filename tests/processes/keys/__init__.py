@@ -1,0 +1,1 @@
+"""Three real members take many idempotency keys through faults, while repeats are checked."""
