@@ -10,16 +10,14 @@ record, so that one schema describes all calls. Any other machine replays its co
 are. It sees the new checksums, and `KeyValue` derives the ids of its leases from one of them.
 """
 
-import sys
 from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, Final, cast
 
-from msgspec import Raw
-from msgspec.msgpack import decode, encode
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from mosaik.admin.convert.keys import with_scope
+from mosaik.admin.convert.keys import KeyConverter
 from mosaik.admin.convert.old_formats import (
     NEW_SNAPSHOT,
     OLD_LAYOUTS,
@@ -32,12 +30,9 @@ from mosaik.admin.convert.old_formats import (
 )
 from mosaik.admin.convert.record import convert_record
 from mosaik.admin.convert.rows import RowConverter
-from mosaik.admin.convert.tags import convert_result
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.groups.runtime.machine.idempotency import limits_after
-from mosaik.groups.runtime.machine.keys.pages import PageStore
-from mosaik.groups.runtime.machine.keys.table import KeyTable
-from mosaik.groups.runtime.snapshots.contents import LAYOUT, encode_rows
+from mosaik.groups.runtime.snapshots.contents import LAYOUT
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -59,6 +54,7 @@ class LogConverter:
     """One pass over an old log. Its methods raise `Inconvertible`.
 
     Attributes:
+        keys: The conversion of its idempotency keys.
         replays_resealed: Whether the machine will apply entries that have new checksums.
     """
 
@@ -80,6 +76,7 @@ class LogConverter:
         self._rows = (
             RowConverter(self._metadata.machine, self._definition) if self._definition else None
         )
+        self.keys = KeyConverter(limits_after(self._metadata), self._definition)
         self._has_resealed_start = False
         self.replays_resealed = False
 
@@ -122,29 +119,13 @@ class LogConverter:
         if next(chunks, b"") not in OLD_LAYOUTS:
             raise ValueError("the snapshot has an unknown layout")
         yield encode(LAYOUT)
-        # The sessions stay, because they decide which of the later entries are duplicates.
-        keys = KeyTable(limits_after(self._metadata), PageStore(memory_budget=sys.maxsize))
-        while rows := decode(next(chunks, b""), type=list[Raw]):
-            if others := [row for row in rows if not self._take_key(row, keys)]:
-                yield encode(others)
-        yield from encode_rows(keys.rows())
-        yield encode([])
+        yield from self.keys.session_table(chunks)
         if (first := next(chunks, None)) is None:
             return
         if first == SNAPSHOT_MARK and self._rows is None:
             raise _older_machine()
         yield first
         yield from chunks if self._rows is None else self._rows.snapshot(chunks)
-
-    def _take_key(self, row: Raw, keys: KeyTable) -> bool:
-        """Add a row to the keys if it is one. An old key names no caller, so it counts against no share."""
-        tag, *fields = decode(row)
-        if tag != 2:
-            return False
-        hashes, time_ms, index, old_result = fields
-        result = convert_result(old_result, self._definition)
-        keys.add(hashes, time_ms, index, result, caller=None)
-        return True
 
     # -- entries ------------------------------------------------------------------------------------
 
@@ -155,6 +136,7 @@ class LogConverter:
             self.replays_resealed = True
             self._has_resealed_start |= starts_cluster(self._metadata, new.index)
         self._metadata = advance_metadata(self._metadata, new)
+        self.keys.change_limits(limits_after(self._metadata))
         self._last = LogId(new.term, new.index, new.checksum)
         return new
 
@@ -173,7 +155,7 @@ class LogConverter:
             return payload
         effects, rest = split_effects(payload)
         if has_key(rest):
-            rest = with_scope(rest)
+            rest = self.keys.payload(entry, rest)
         if effects:
             if self._rows is None:
                 raise _older_machine()

@@ -17,7 +17,14 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.machine_record import MachineVersion
 from mosaik.primitives.machine_record import Schema as SchemaText
-from mosaik.primitives.membership import Configuration, GroupSettings, KeyLimits, Member, Timeouts
+from mosaik.primitives.membership import (
+    DEFAULT_KEY_LIMITS,
+    Configuration,
+    GroupSettings,
+    KeyLimits,
+    Member,
+    Timeouts,
+)
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.history import History
 from mosaik.schema.model import Class, Schema
@@ -40,6 +47,7 @@ NEW_SNAPSHOT: Final = (
     "--history"
 )
 _LEASE_UNIT: Final = 1_000_000
+_DEFAULT_KEY_COUNT: Final = 500_000
 
 #: The stored bytes of a log's snapshot, and then its entries in runs.
 LogPieces = Iterator[bytes | list[Entry[Any]]]
@@ -95,6 +103,18 @@ def read_contents(record: OldRecord) -> OldContents:
     return msgspec.convert((*parts, document.get("revision", 0)), OldContents)
 
 
+def _convert_limits(old: KeyLimits | None) -> KeyLimits | None:
+    """Replace the default count, which a log has recorded if only its period was chosen."""
+    if old is None or old.count != _DEFAULT_KEY_COUNT:
+        return old
+    return KeyLimits(DEFAULT_KEY_LIMITS.count, old.period_ms)
+
+
+def old_key_count(converted: KeyLimits) -> int:
+    """Return the count that converted limits had. No old count was as high as the new default."""
+    return _DEFAULT_KEY_COUNT if converted.count == DEFAULT_KEY_LIMITS.count else converted.count
+
+
 class _Settings(msgspec.Struct, frozen=True, array_like=True):
     """`GroupSettings`. The millions of the first field are the read lease's milliseconds plus one."""
 
@@ -107,7 +127,11 @@ class _Settings(msgspec.Struct, frozen=True, array_like=True):
         units, voters = divmod(self.voters_and_lease, _LEASE_UNIT)
         lease_ms = max(units - 1, 0)
         return GroupSettings(
-            voters, self.reset_on_state_loss, self.timeouts, self.key_limits, lease_ms
+            voters,
+            self.reset_on_state_loss,
+            self.timeouts,
+            _convert_limits(self.key_limits),
+            lease_ms,
         )
 
 

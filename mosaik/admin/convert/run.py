@@ -41,6 +41,7 @@ class ConvertedLog(NamedTuple):
     header: LogHeader
     source: LogCopy
     replays_resealed: bool
+    max_idempotency_keys: int
 
 
 class Conversion(NamedTuple):
@@ -173,7 +174,7 @@ def _measure(
         for _ in converter.convert(pieces):
             pass
     header = replace(converter.header(), key_floor=key_floor)
-    return ConvertedLog(header, source, converter.replays_resealed)
+    return ConvertedLog(header, source, converter.replays_resealed, converter.keys.limits.count)
 
 
 async def _frames(

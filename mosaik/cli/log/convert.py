@@ -20,13 +20,14 @@ from mosaik.cli.options import (
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.encoding.digest import short
 from mosaik.groups.runtime.machine.apply import AnyMachine
+from mosaik.primitives.membership import DEFAULT_KEY_LIMITS
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.backup.point import format_time
 
 _NOT_CARRIED_OVER: Final = {
     "events": "Events: a watch from an earlier revision gets Compacted.",
     "sessions": "Sessions, leases and locks: their holders must get new ones.",
-    "dropped_results": "Results that were already dropped: their keys still apply no command twice.",
+    "dropped_results": "Results that were already dropped: a repeat is not applied, and gets OutcomeUnknown.",
     "history": "History: the states before each snapshot.",
 }
 
@@ -106,6 +107,11 @@ def _lines(result: Conversion) -> Iterator[str]:
             yield "  Its member was running. Later commands are not included."
         if log.replays_resealed:
             yield "  Its entries have new checksums. If the machine has files, move them away."
+        if log.max_idempotency_keys != DEFAULT_KEY_LIMITS.count:
+            yield (
+                f"  Its max_idempotency_keys stays {log.max_idempotency_keys:,}, but keys without a "
+                "scope now get only 30% of that. Raise it with `mosaik reconfigure`."
+            )
     for left_out in result.left_out:
         yield f"group {short(left_out)}: NOT CONVERTED; a node had it too, so convert its backups as well"
     yield "These do not carry over:"

@@ -20,6 +20,7 @@ from mosaik.errors import (
     GroupTerminated,
     IdempotencyConflict,
     MosaikError,
+    OutcomeUnknown,
     Rejected,
     ResultUnavailable,
 )
@@ -222,7 +223,7 @@ async def test_purged_group_keeps_its_keys_and_only_the_later_results() -> None:
     convert_and_restore("purged")
     async with restored_node() as network:
         shop = await join(network, "purged", Shop())
-        with pytest.raises(ResultUnavailable):
+        with pytest.raises(OutcomeUnknown):  # 0.12.0 did not keep whether it was rejected.
             await shop.execute(Shop.place(1, NIGHT), idempotency_key="before")
         assert (await shop.execute(Shop.place(2, NIGHT), idempotency_key="after")).result.count == 2
         assert await open_shop(shop) == [it for it in expected_notes() if it[0].startswith("late")]
