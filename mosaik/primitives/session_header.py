@@ -83,7 +83,8 @@ class SessionOp(IntEnum):
 _COMMAND: Final = int(SessionOp.COMMAND)
 _KEYED: Final = 4
 _COMMAND_PREFIX: Final = bytes((SESSION_MARK, _COMMAND))
-_KEYED_PREFIX: Final = bytes((SESSION_MARK, _KEYED))
+#: The start of a payload with an idempotency key, after any stamp.
+KEYED_PREFIX: Final = bytes((SESSION_MARK, _KEYED))
 _FROM_CLIENTS: Final = {bytes((SESSION_MARK, op)) for op in (_COMMAND, SessionOp.CLOSE, _KEYED)}
 _OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 
@@ -105,19 +106,9 @@ class SessionHeader(NamedTuple):
     change: bytes = b""
 
     @property
-    def key_hash(self) -> bytes:
-        """The hash of the idempotency key. It differs between scopes, but not between callers."""
-        return self.key[:KEY_SIZE]
-
-    @property
     def scope(self) -> bytes:
         """The hash of the key's scope, or `NO_SCOPE`."""
         return self.key[KEY_SIZE:-FINGERPRINT_SIZE]
-
-    @property
-    def fingerprint(self) -> bytes:
-        """The hash of the command that has the key."""
-        return self.key[-FINGERPRINT_SIZE:]
 
     def __str__(self) -> str:
         if self.op is SessionOp.ACCESS:
@@ -251,7 +242,7 @@ def fingerprint_of(canonical: bytes) -> bytes:
 
 def has_key(payload: bytes) -> bool:
     """Return True if a valid submitted payload has an idempotency key."""
-    return payload.startswith(_KEYED_PREFIX, len(stamp_of(payload)))
+    return payload.startswith(KEYED_PREFIX, len(stamp_of(payload)))
 
 
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:

@@ -7,7 +7,7 @@ import pytest
 
 from mosaik.errors import InvalidIdempotencyKey
 from mosaik.primitives.idempotency_key import hash_key
-from mosaik.primitives.session_header import NO_SCOPE, SessionHeader, SessionId, unwrap
+from mosaik.primitives.session_header import KEY_SIZE, NO_SCOPE, SessionHeader, SessionId, unwrap
 
 
 class Number(IntEnum):
@@ -21,7 +21,7 @@ class Text(StrEnum):
 def header_of(key: object) -> SessionHeader:
     header, command = unwrap(SessionId(1, 2).header(3, 4, hash_key(key) + b"8 bytes.") + b"command")
     assert header is not None
-    assert (header.fingerprint, command) == (b"8 bytes.", b"command")
+    assert (header.key[-8:], command) == (b"8 bytes.", b"command")
     return header
 
 
@@ -32,7 +32,7 @@ def test_hashes_of_a_pair_are_as_stored() -> None:
 def test_texts_and_pairs_with_the_same_characters_are_different_keys() -> None:
     texts = ["c", "abc", "a/b/c", "a\0c", "('a', 'c')", "\ud800", "?"]
     pairs = [("a", "c"), ("c", "a"), ("a", "bc"), ("ab", "c"), ("a/b", "c"), ("a", "b/c")]
-    assert len({header_of(each).key_hash for each in texts + pairs}) == len(texts + pairs)
+    assert len({header_of(each).key[:KEY_SIZE] for each in texts + pairs}) == len(texts + pairs)
 
 
 def test_scope_in_the_header_depends_only_on_the_scope() -> None:

@@ -19,6 +19,7 @@ from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import (
+    KEYED_PREFIX,
     SessionHeader,
     SessionRun,
     caller_of,
@@ -67,6 +68,8 @@ class Executor(ABC):
         stamp = stamp_of(payloads[0])
         caller = caller_of(stamp) if stamp else ""
         self._caller = caller or None
+        if payloads[0].startswith(KEYED_PREFIX, len(stamp)):  # It can share no call.
+            return self._apply_single(chunk.part(start, 1), until)
         runs = session_runs(payloads, stamp)
         self._runs, count = self._sessions.take_expected(runs, caller, chunk.times_ms[-1])
         if count:

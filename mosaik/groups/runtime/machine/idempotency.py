@@ -11,7 +11,7 @@ from mosaik.errors import Rejected
 from mosaik.groups.runtime.machine.keys.shares import Limit
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
-from mosaik.primitives.session_header import KEY_SIZE, SessionHeader
+from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, SessionHeader
 
 #: How long an unused session is kept, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000
@@ -29,12 +29,13 @@ def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
 
 
 def scoped_key(header: SessionHeader) -> bytes:
-    """Return a header's hashes, so that equal keys of different callers differ."""
-    return blake3(header.key_hash + header.caller.encode()).digest(KEY_SIZE) + header.fingerprint
+    """Return the hashes of key and command. The first covers the scope already, and now the caller too."""
+    key, command = header.key[:KEY_SIZE], header.key[-FINGERPRINT_SIZE:]
+    return blake3(key + header.caller.encode()).digest(KEY_SIZE) + command
 
 
 class KeysFull(Rejected):
-    """The refusal of a new key. It is cached as a rejection, and its caller gets `Offline`."""
+    """The refusal of a new key. It is cached as a rejection, and its caller gets `TooManyKeys`."""
 
 
 def refusal_of(limit: Limit, limits: KeyLimits) -> KeysFull:
