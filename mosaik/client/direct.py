@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 Passing a call to the event loop's thread and back costs more than the query. So a client that reads often
 opens one *direct connection* to the leader, beside the dispatcher's. A thread uses it if no other thread
-does, and the dispatcher has no calls that the query could join. Otherwise the query goes to the dispatcher.
+does, and the dispatcher would send the query at once. Otherwise the query joins the dispatcher's batches.
 
 **It is only a first attempt.** It returns a plain result, and decides nothing else. With any other reply, or
 with none, the query continues in the dispatcher under the same deadline. So errors, retries and timeouts have
@@ -153,7 +153,7 @@ class DirectReads:
             direct is None
             or direct.main is not dispatcher.connection
             or len(read.payload) > _MAX_QUERY
-            or not dispatcher.is_idle()
+            or not dispatcher.has_lone_caller()
             or not direct.lock.acquire(blocking=False)
         ):
             return NOT_TRIED
@@ -179,11 +179,11 @@ class DirectReads:
     def resume(self, read: Read, attempt: Unfinished) -> Pending[Any]:
         """Pass a query to the dispatcher, with what its first attempt has found."""
         dispatcher, connection = self._dispatcher, self._dispatcher.connection
-        if connection is not None and dispatcher.is_idle():
+        if connection is not None and dispatcher.has_lone_caller():
             self._on_lone_query(connection)
         # The dispatcher can decode a reply only under the record that it has.
         is_readable = attempt.reply and connection and connection.record == attempt.record
-        return dispatcher.query(read, attempt.elapsed, attempt.reply if is_readable else None)
+        return dispatcher.resume(read, attempt.elapsed, attempt.reply if is_readable else None)
 
     def _on_lone_query(self, main: Connection) -> None:
         if self._task is not None:

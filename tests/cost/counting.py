@@ -3,6 +3,7 @@
     python -m tests.cost.counting            # the calls of each operation, as JSON
     python -m tests.cost.counting write      # those of one operation, by function
 
+A client's operation has one client on each member's host, as under ``mosaik node -- COMMAND``.
 The members share one event loop and have no threads. Every clock is virtual, and a message and a commit
 each take a fixed time. So the counts depend on the code alone. They include only mosaik's functions, and no
 comprehensions, which Python inlines from 3.12 on. Resuming a generator or a coroutine counts as a call.
@@ -20,20 +21,22 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import pytest
 from pydantic import BaseModel
 
 import mosaik
-from mosaik import ConsensusConfig, Group, GroupKey, Machine, Network, command, query
+from mosaik import Client, ConsensusConfig, Group, GroupKey, Machine, Network, command, query
 from mosaik._system import clocks
 from mosaik._util.gil import LockSharer
 from mosaik.config import Config
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.storage.writer import Item, Job, Worker, WriteRequest
 from mosaik.transport.memory import MemoryHub, MemoryLink
@@ -80,13 +83,33 @@ class Bank(Machine, name="bank"):
 
 
 Member = Group[Any, Any, Any]
-Operation = Callable[[Member, int], Awaitable[object]]
+Caller = Member | Client[Any, Any, Any]
+Operation = Callable[[Caller, int], Awaitable[object]]
 
 OPERATIONS: Final[dict[str, Operation]] = {
     "write": lambda group, account: group.execute(Bank.transfer(account, account + 1)),
     "strong read": lambda group, account: group.query(Bank.balance(account)),
     "record update": lambda group, account: group.execute(Bank.visit(account)),
 }
+
+
+class _HostFiles:
+    """`WitnessFiles` in memory, so that the counts are the same on every system. It is its only file."""
+
+    _content = b""
+
+    def publish(self, name: str, content: bytes) -> Callable[[], None]:
+        self._content = content
+        return partial(setattr, self, "_content", b"")
+
+    def open(self, name: str) -> Self:
+        return self
+
+    def read(self) -> bytes:
+        return self._content
+
+    def is_locked(self) -> bool:
+        return bool(self._content)
 
 
 class _Clock(selectors.SelectSelector):
@@ -154,11 +177,12 @@ def _make_deterministic() -> asyncio.AbstractEventLoop:
     return loop
 
 
-async def _start(stack: AsyncExitStack, folder: Path) -> list[Member]:
-    """Return three members, the leader first."""
+async def _start(stack: AsyncExitStack, folder: Path) -> tuple[list[Member], list[Caller]]:
+    """Return three members, the leader first, and a client for each that is connected to the leader."""
     hub = MemoryHub()
     key = GroupKey.generate()
     members: list[Member] = []
+    hosts: dict[PeerId, tuple[Network, _HostFiles]] = {}
     for name in "abc":
         network = Network(
             "bank",
@@ -168,7 +192,9 @@ async def _start(stack: AsyncExitStack, folder: Path) -> list[Member]:
             bootstrap=list(hub.listening),
             config=Config(),
         )
+        network._witness_files = files = _HostFiles()
         await stack.enter_async_context(network)
+        hosts[network.peer] = network, files
         builder = network.groups().with_key(key).with_state_machine(Bank())
         builder = builder.with_consensus_config(ConsensusConfig(bootstrap_expect=3))
         members.append(await stack.enter_async_context(builder.with_log_storage("sqlite").join()))
@@ -176,34 +202,42 @@ async def _start(stack: AsyncExitStack, folder: Path) -> list[Member]:
         await member.when().online()
     await members[0].execute(Bank.open(len(members) * _COUNTED + 1))
     await asyncio.sleep(5)  # The leader records the protocol version.
-    return sorted(members, key=lambda member: not member.is_leader)
+    members.sort(key=lambda member: not member.is_leader)
+    assert members[0].leader is not None
+    leader = hosts[members[0].leader][0].addresses
+    clients: list[Caller] = []
+    for _, files in hosts.values():
+        client = Client("bank", bootstrap=leader, key=key, machine=Bank(), transport=hub.bind)
+        client._witness_files = files
+        clients.append(await stack.enter_async_context(client))
+    return members, clients
 
 
-async def _run(members: list[Member], operation: Operation, times: int) -> None:
-    """Run one caller on each member. They pause at random, or they would fall into step."""
+async def _run(callers: Sequence[Caller], operation: Operation, times: int) -> None:
+    """Run the callers side by side. They pause at random, or they would fall into step."""
 
     async def call(number: int) -> None:
         pauses = random.Random(number)
         for account in range(number * times, (number + 1) * times):
-            await operation(members[number], account)
+            await operation(callers[number], account)
             await asyncio.sleep(pauses.uniform(0, _COMMIT_SECONDS))
 
-    await asyncio.gather(*map(call, range(len(members))))
+    await asyncio.gather(*map(call, range(len(callers))))
 
 
-async def _count(members: list[Member], operation: Operation) -> dict[str, float]:
+async def _count(callers: Sequence[Caller], operation: Operation) -> dict[str, float]:
     calls: Counter[tuple[str, str]] = Counter()
 
     def on_call(frame: FrameType, *_: object) -> None:
         calls[frame.f_code.co_filename, frame.f_code.co_qualname] += 1
 
-    await _run(members, operation, _WARM_UP)
+    await _run(callers, operation, _WARM_UP)
     await asyncio.sleep(0.1)  # What the end of the warm-up has caused is not counted.
     sys.settrace(on_call)
-    await _run(members, operation, _COUNTED)
+    await _run(callers, operation, _COUNTED)
     sys.settrace(None)
     return {
-        f"{file.removeprefix(_PACKAGE)} {name}": count / (len(members) * _COUNTED)
+        f"{file.removeprefix(_PACKAGE)} {name}": count / (len(callers) * _COUNTED)
         for (file, name), count in calls.items()
         if file.startswith(_PACKAGE) and not name.endswith(_INLINED)
     }
@@ -211,10 +245,13 @@ async def _count(members: list[Member], operation: Operation) -> dict[str, float
 
 async def _count_all() -> dict[str, dict[str, float]]:
     async with AsyncExitStack() as stack:
-        members = await _start(stack, Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        members, clients = await _start(stack, folder)
         counts = {name: await _count(members, each) for name, each in OPERATIONS.items()}
         # One caller on a follower, which shares its rounds with nobody.
         counts["lone write"] = await _count(members[-1:], OPERATIONS["write"])
+        for name in ("write", "strong read"):
+            counts[f"client's {name}"] = await _count(clients, OPERATIONS[name])
         return counts
 
 

@@ -10,7 +10,14 @@ from typing import Final
 import pytest
 
 #: The output of ``python -m tests.cost.counting``.
-RECORDED: Final = {"write": 626, "strong read": 234, "record update": 585, "lone write": 1205}
+RECORDED: Final = {
+    "write": 626,
+    "strong read": 234,
+    "record update": 585,
+    "lone write": 1205,
+    "client's write": 652,
+    "client's strong read": 209,
+}
 TOLERANCE: Final = 0.05
 
 

@@ -32,6 +32,14 @@ def test_wait_ends_when_expected_commands_are_queued() -> None:
     assert gathering.until == -inf
 
 
+def test_wait_includes_a_caller_that_has_overlapped_with_the_last_round() -> None:
+    gathering = expecting(2)
+    assert gathering.must_wait(1, 0.0)
+    gathering.expect_more(3)
+    gathering.expect_more(1)  # That round has been committed.
+    assert [gathering.must_wait(queued, 0.0) for queued in (2, 3)] == [True, False]
+
+
 @pytest.mark.parametrize(("commit_seconds", "limit"), [(0.0005, 0.0015), (1.0, MAX_WAIT)])
 def test_wait_is_limited_from_its_first_command(commit_seconds: float, limit: float) -> None:
     gathering = expecting(3, commit_seconds)

@@ -49,6 +49,13 @@ class Gathering:
             self._budget = min(self._budget + commit_seconds, limit)
             self._expected_until = now + EXPECTED_FOR
 
+    def expect_more(self, commands: int) -> None:
+        """Note how many commands overlap during a wait.
+
+        Otherwise three callers could settle in pairs, and one of them would always wait a whole round.
+        """
+        self._expected = max(self._expected, commands)
+
     def must_wait(self, queued: int, now: float) -> bool:
         is_short = 0 < queued < self._expected
         if self.until == -inf:

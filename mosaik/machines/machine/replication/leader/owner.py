@@ -9,7 +9,7 @@ from math import inf
 from typing import Final
 
 from mosaik._util.loops import start_in_thread
-from mosaik.consensus import Accepted, Consensus, Submit
+from mosaik.consensus import Accepted, Consensus, Submit, View
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import Defer, Obstacle, Propose, Upgrade
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
@@ -110,6 +110,7 @@ class MachineLeader:
         if not self.evaluator.has_work or self._owes_pause or now < self._paused_until:
             return None
         if self._gathering.must_wait(self.evaluator.queued_commands, now):
+            self._gathering.expect_more(_overlap(core.view, self.evaluator.queued_commands))
             return None
         if self._applier.is_rebuilding:
             self._resign_for_ready_member(core.view.term)
@@ -119,9 +120,7 @@ class MachineLeader:
             return None
         if proposal.is_forwarded or self._has_client_commands:
             self._has_client_commands = False
-            view = core.view
-            uncommitted = view.last_index - view.commit_index + len(proposal.payloads)
-            expected = min(uncommitted, len(view.configuration.voters))
+            expected = _overlap(core.view, len(proposal.payloads))
             self._gathering.expect(expected, self._port.publisher.commit_timer.latest, now)
         self._owes_pause = self._loop.time() > now + _LONG_SLICE
         token = self._port.expect(partial(_send_replies, proposal))
@@ -184,6 +183,11 @@ class MachineLeader:
             message += ", in the on_failure of a task"
         extra = activity.log_fields("command_failed", index=index)
         log.error("%s: %s", self._port.name, message, exc_info=error, extra=extra)
+
+
+def _overlap(view: View, queued: int) -> int:
+    """Return how many commands are unfinished at once, but at most one for each voter."""
+    return min(view.last_index - view.commit_index + queued, len(view.configuration.voters))
 
 
 def _send_replies(proposal: Proposal, reply: Reply) -> None:
