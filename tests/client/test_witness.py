@@ -21,7 +21,8 @@ from mosaik.groups.witness import WitnessPublisher, WitnessReader, decode_testim
 from mosaik.machines import Counter
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport import MemoryHub
-from tests.client.member import KEY
+from tests.client.member import ALONE, KEY
+from tests.groups.runtime.log.test_rolled_back import Server
 from tests.planting import Bug, Patches, bug, edits, returns, wraps
 from tests.platforms import needs_linux
 from tests.waiting import until
@@ -329,3 +330,13 @@ async def test_member_whose_store_can_be_taken_over_neither_gives_nor_accepts_ev
         assert local.evidence()
         assert await read(await hosts.worker(local)) == 3
         assert (gives or remote.witnessed > 0) == (planted is not NO_BUG)
+
+
+@pytest.mark.parametrize("kind", ["server", "sqlite", "memory"])
+async def test_store_is_exclusive_unless_it_is_on_a_server(tmp_path: Path, kind: str) -> None:
+    storage: Any = Server(str(tmp_path)) if kind == "server" else kind
+    async with Network("app", transport=MemoryHub().bind, data_dir=tmp_path) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        group = builder.with_state_machine(Counter()).with_log_storage(storage).join()
+        await group.when().online()
+        assert group._running.port.is_store_exclusive == (kind != "server")

@@ -14,7 +14,7 @@ from mosaik.groups.credential import CREDENTIAL_MARK
 from mosaik.groups.runtime.snapshots import contents, page_files
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows import store as rows
-from mosaik.primitives import entry, hard_state, membership, peer, run
+from mosaik.primitives import entry, hard_state, membership, peer, run, testimony
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.storage.backends.sql_tables.schema import REVISIONS
 from mosaik.storage.backup import format as backup
@@ -91,6 +91,7 @@ def test_page_has_the_fields_of_each_record_in_their_order() -> None:
         membership.Member,
         membership.GroupSettings,
         MachineRecord,
+        testimony.Testimony,
         CommandEffects,
         backup.BackupHeader,
         backup.LogHeader,
