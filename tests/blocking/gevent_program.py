@@ -75,7 +75,7 @@ def main(when: str, loop: str, address: str) -> None:
         assert lock.state().waiters == 0
     open_direct(client, GetRevision())
     direct = direct_of(client)
-    direct.lanes.send = lambda _: None  # No reply comes, so only another greenlet can end the wait.
+    direct.lanes.send = len  # No reply comes, so only another greenlet can end the wait.
     direct.main.max_silence = 1000
     reading = gevent.spawn(client.query, GetRevision(), timeout=1000)
     gevent.sleep(0)

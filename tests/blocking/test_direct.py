@@ -65,7 +65,7 @@ class Node(NamedTuple):
 
     def client(self, key: Any = KEY) -> AnyClient:
         return Client(
-            "direct", bootstrap=self.network.addresses, key=key, machine=Echo(), timeout=30
+            "direct", bootstrap=self.network.addresses, key=key, machine=Echo(), timeout=20
         )
 
     def connections(self) -> list[ClientConnection]:
@@ -76,8 +76,9 @@ class Node(NamedTuple):
 
 
 @pytest.fixture(autouse=True)
-def eager_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def eager_and_lasting_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(direct, "_OPEN_AFTER", 1)
+    monkeypatch.setattr(direct, "_PERIOD", 1000)
 
 
 @pytest.fixture(scope="module")
@@ -232,7 +233,7 @@ def test_query_moves_on_when_the_dispatcher_gives_up_a_silent_member(
         result = pool.submit(reader.query, Echo.one(), timeout=1000)
         try:
             assert asked.wait(30)
-            assert result.result(30) == 1
+            assert result.result(20) == 1
         finally:
             reader.close()
 
