@@ -45,6 +45,8 @@ def _scenario_changes(bug: SimulatedBug) -> str:
         changes.append("`--machine`")
     if bug.leases:
         changes.append("`--leases`")
+    if bug.witnesses:
+        changes.append("`--witnesses`")
     if bug.exceptions:
         changes.append("`--exceptions`")
     if len(bug.ignored) > 3:

@@ -24,12 +24,18 @@ from tests.simulation.runner import (
     scenario_for_seed,
     shrink,
 )
-from tests.simulation.scenario import CLIENT_FAULTS, FAULTS, LEASE_FAULTS, ZONE_FAULTS
+from tests.simulation.scenario import (
+    CLIENT_FAULTS,
+    FAULTS,
+    LEASE_FAULTS,
+    WITNESS_FAULTS,
+    ZONE_FAULTS,
+)
 from tests.simulation.seeds import MIN_SEEDS
 
 
 class _Kind(NamedTuple):
-    """The options that select the kind of scenario. At most one is set, apart from the last two."""
+    """The options that select the kind of scenario. At most one is set, apart from the last three."""
 
     quorum_loss: bool
     upgrades: bool
@@ -37,6 +43,7 @@ class _Kind(NamedTuple):
     exceptions: bool
     machine: bool
     leases: bool
+    witnesses: bool
     zones: bool
 
     def scenario(self, seed: int) -> Scenario:
@@ -74,6 +81,9 @@ class _Kind(NamedTuple):
     "--machine", is_flag=True, help="Run a Machine with random code, timers, tasks and migrations."
 )
 @click.option("--leases", is_flag=True, help="Use read leases in every seed, not one in four.")
+@click.option(
+    "--witnesses", is_flag=True, help="Use witness reads in every seed, not one in three."
+)
 @click.option("--zones", is_flag=True, help="Put the nodes into zones, and let learners depart.")
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
@@ -111,6 +121,7 @@ def simulate(
     exceptions: bool,
     machine: bool,
     leases: bool,
+    witnesses: bool,
     zones: bool,
     trace: bool,
     shrink: bool,
@@ -128,8 +139,8 @@ def simulate(
     situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine, leases, zones)
-    if sum(kind) - leases - zones > 1:
+    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine, leases, witnesses, zones)
+    if sum(kind) - leases - witnesses - zones > 1:
         raise click.UsageError(
             "--quorum-loss, --upgrades, --coordination, --exceptions and --machine cannot be combined"
         )
@@ -237,6 +248,8 @@ def _customize(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
         known = {**FAULTS, **CLIENT_FAULTS} if scenario.coordination else FAULTS
         if scenario.leases:
             known = {**known, **LEASE_FAULTS}
+        if scenario.witnesses and not scenario.coordination:
+            known = {**known, **WITNESS_FAULTS}
         if scenario.zones:
             known = {**known, **ZONE_FAULTS}
         names = [name.strip() for name in fault_list.split(",") if name.strip()]

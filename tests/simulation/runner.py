@@ -61,6 +61,8 @@ MIN_COVERAGE: Final = {
     "confirmed: removal": 0.05,
     "leased reads: leader": 1.0,
     "leased reads: follower": 1.0,
+    "witnessed reads": 1.0,
+    "witnesses of a newer term": 0.05,
 }
 #: What a batch must also reach if all its seeds have read leases.
 MIN_LEASE_COVERAGE: Final = {
@@ -147,11 +149,12 @@ def scenario_for_seed(
     exceptions: bool = False,
     machine: bool = False,
     leases: bool = False,
+    witnesses: bool = False,
     zones: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
     rng = random.Random(seed)
-    drawn = draw_scenario(rng, quorum_loss=quorum_loss, leases=leases)
+    drawn = draw_scenario(rng, quorum_loss=quorum_loss, leases=leases, witnesses=witnesses)
     if zones:
         drawn = with_zones(drawn, rng)
     if upgrades:
@@ -240,10 +243,14 @@ def replay_command(
     zones = scenario is not None and bool(scenario.zones)
     draw = partial(scenario_for_seed, seed, quorum_loss=quorum_loss, zones=zones)
     leases = scenario is not None and scenario.leases and not draw().leases
+    witnesses = scenario is not None and scenario.witnesses and not draw().witnesses
+    draw = partial(draw, witnesses=witnesses)
     drawn = draw(upgrades=upgrades, coordination=coordination, machine=machine, leases=leases)
     words = [f"--seed {seed}"]
     if leases:
         words.append("--leases")
+    if witnesses:
+        words.append("--witnesses")
     if zones:
         words.append("--zones")
     if quorum_loss:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -15,6 +16,7 @@ __all__ = [
     "CLIENT_FAULTS",
     "FAULTS",
     "RELIABLE",
+    "WITNESS_FAULTS",
     "ZONE_FAULTS",
     "NetworkQuality",
     "Scenario",
@@ -22,7 +24,9 @@ __all__ = [
     "with_coordination",
     "with_exceptions",
     "with_machine",
+    "with_witnesses",
     "with_zones",
+    "without_witnesses",
 ]
 
 #: Every fault type, with the default mean time between two occurrences in virtual seconds.
@@ -77,6 +81,8 @@ LEASE_FAULTS: Final[Mapping[str, float]] = {
     "suspend": 12.0,
     "clock drift": 8.0,
 }
+#: The same for the faults that every scenario with `Scenario.witnesses` has, except with coordination.
+WITNESS_FAULTS: Final[Mapping[str, float]] = {"deposed leader": 12.0, "move": 15.0}
 #: The same for the faults that every scenario with `Scenario.zones` has.
 ZONE_FAULTS: Final[Mapping[str, float]] = {"join": 3.0, "learner departure": 15.0}
 #: The member faults that every scenario with coordination has, and those that it keeps if drawn.
@@ -160,6 +166,7 @@ class Scenario:
         machine: Run a `Machine` instead of `Map`. See `with_machine`.
         leases: Use read leases, with more queries and clocks of different rates. See `with_leases`.
         read_lease: The duration that the nodes declare. With 0, only an operator turns leases on.
+        witnesses: Run a worker beside each member, whose strong queries carry that member's term.
         zones: One letter for the zone of each node, in the order in which they start. See `with_zones`.
     """
 
@@ -190,6 +197,7 @@ class Scenario:
     machine: bool = False
     leases: bool = False
     read_lease: float = 0.0
+    witnesses: bool = False
     zones: str = ""
 
     @property
@@ -235,7 +243,7 @@ class Scenario:
 
 
 def draw_scenario(
-    rng: random.Random, *, quorum_loss: bool = False, leases: bool = False
+    rng: random.Random, *, quorum_loss: bool = False, leases: bool = False, witnesses: bool = False
 ) -> Scenario:
     """Draw a random scenario.
 
@@ -246,6 +254,7 @@ def draw_scenario(
         rng: The source of all random choices.
         quorum_loss: Draw a scenario that destroys data on a majority of the voters.
         leases: Draw one with read leases. Otherwise one in four has them.
+        witnesses: Draw one with witnesses. Otherwise one in three has them.
     """
     low_latency = RELIABLE.delay_seconds
     network = NetworkQuality(
@@ -284,6 +293,9 @@ def draw_scenario(
     has_leases, read_lease = rng.random() < 0.25, rng.choice(READ_LEASES)
     if leases or has_leases:
         drawn = with_leases(drawn, read_lease)
+    # This draw has a stream of its own, so that a seed `without_witnesses` makes the same later draws.
+    if witnesses or random.Random(copy.copy(rng).random()).random() < 1 / 3:
+        drawn = with_witnesses(drawn)
     return with_exceptions(drawn) if has_exceptions else drawn
 
 
@@ -291,6 +303,17 @@ def with_leases(drawn: Scenario, read_lease: float) -> Scenario:
     """Add read leases, which an operator turns on and off, and makes shorter and longer."""
     faults = {**drawn.faults, **LEASE_FAULTS}
     return replace(drawn, leases=True, read_lease=read_lease, faults=faults)
+
+
+def with_witnesses(drawn: Scenario) -> Scenario:
+    """Add workers, and the faults after which wrong evidence would give them a stale read."""
+    return replace(drawn, witnesses=True, faults={**drawn.faults, **WITNESS_FAULTS})
+
+
+def without_witnesses(drawn: Scenario) -> Scenario:
+    """Undo `with_witnesses`."""
+    faults = {name: mean for name, mean in drawn.faults.items() if name not in WITNESS_FAULTS}
+    return replace(drawn, witnesses=False, faults=faults)
 
 
 def with_zones(drawn: Scenario, rng: random.Random) -> Scenario:

@@ -43,6 +43,7 @@ from tests.simulation.workload.coordination import CoordinationWorkload
 from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.workload.readers import Readers
 from tests.simulation.workload.sessions import SessionClients
+from tests.simulation.workload.workers import Workers
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
 
@@ -147,6 +148,8 @@ class Simulation:
         self.faults.start()
         if scenario.leases:
             Readers(world, self.faults).start()
+        if scenario.witnesses:
+            Workers(world, self.faults).start()
         if scenario.quorum_loss:
             self.quorum_loss.schedule()
         if scenario.upgrades:

@@ -15,6 +15,7 @@ from tests.simulation.bugs import (
     snapshots,
     storage,
     upgrades,
+    witnesses,
     zones,
 )
 from tests.simulation.bugs.bug import MIN_COMMANDS, SimulatedBug
@@ -34,5 +35,6 @@ __all__ = [
     "snapshots",
     "storage",
     "upgrades",
+    "witnesses",
     "zones",
 ]

@@ -36,6 +36,7 @@ class SimulatedBug(Bug):
         exceptions: Use scenarios with commands that raise.
         machine: Use scenarios with a `Machine`.
         leases: Use scenarios with read leases.
+        witnesses: Use scenarios with witnesses. The runs of other bugs have none.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -53,6 +54,7 @@ class SimulatedBug(Bug):
     exceptions: bool
     machine: bool
     leases: bool
+    witnesses: bool
     ignored: frozenset[Property]
 
 
@@ -70,6 +72,7 @@ def bug(
     exceptions: bool = False,
     machine: bool = False,
     leases: bool = False,
+    witnesses: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `SimulatedBug` for the arguments."""
@@ -93,6 +96,7 @@ def bug(
                 exceptions=exceptions,
                 machine=machine,
                 leases=leases,
+                witnesses=witnesses,
                 ignored=frozenset(ignored),
             )
         )

@@ -18,6 +18,7 @@ from mosaik.errors import MosaikError
 from tests.simulation import Scenario, Simulation, Violation
 from tests.simulation.bugs import BUGS, MIN_COMMANDS, SimulatedBug
 from tests.simulation.runner import scenario_for_seed
+from tests.simulation.scenario import without_witnesses
 
 __all__ = ["detecting_seed", "record_seed", "recorded_seeds", "scenario"]
 
@@ -59,13 +60,16 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
             exceptions=bug.exceptions,
             machine=bug.machine,
             leases=bug.leases,
+            witnesses=bug.witnesses,
         ),
         corrupt_tails=bug.corrupt_tails,
     )
+    if not bug.witnesses:
+        drawn = without_witnesses(drawn)
     if not bug.snapshots:
         drawn = replace(drawn, snapshot_entries=0)
     if not bug.faults and bug.clients is None:
-        return drawn  # exactly what `make simulate` runs
+        return drawn  # what `make simulate` runs, except for the workers
     return replace(
         drawn,
         faults={**drawn.faults, **bug.faults},

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from mosaik.machines import Map
+from mosaik.primitives.entry import EntryKind
 from tests.simulation.faults.budget import FaultBudget
 from tests.simulation.faults.corrupt_config_change import corrupt_config_change
 from tests.simulation.faults.corruption import (
@@ -23,6 +24,7 @@ from tests.simulation.workload.clients import ONE_SHOT_CLIENT, Clients
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.disk import NORMAL_COMMIT_SECONDS, DiskImage
 from tests.simulation.world.node import SimNode
+from tests.simulation.world.witness_files import SimWitnessFiles
 from tests.simulation.world.world import World
 
 __all__ = ["FaultInjector"]
@@ -30,6 +32,8 @@ __all__ = ["FaultInjector"]
 #: The fraction of crashes that are followed by a long outage, if the group can spare the node.
 _LONG_OUTAGE_RATE: Final = 0.1
 _LONG_OUTAGE_SECONDS: Final = (8.0, 15.0)
+#: The virtual seconds after which a suspended leader wakes up although it has no successor.
+_MAX_SUSPENSION_SECONDS: Final = 4.0
 #: The maximum number of entries in a corrupt tail, unless it starts at the last configuration change.
 _MAX_CORRUPT_TAIL: Final = 60
 
@@ -89,6 +93,8 @@ class FaultInjector:
             "change read lease": operator.change_read_lease,
             "learner departure": self._learner_departure,
             "suspend": self._suspend,
+            "deposed leader": lambda record: self._run_script(self._deposed_leader(record)),
+            "move": lambda record: self._run_script(self._move(record)),
             "client crash": self._client_crash,
             "client pause": lambda record: self._pause(world.random_client(), record),
             "client partition": lambda record: self._run_script(self._client_partition(record)),
@@ -248,6 +254,43 @@ class FaultInjector:
         if node is not None and node.loop is not None and not node.loop.is_paused:
             self._pause(node, record)
             node.loop.suspend()
+
+    def _deposed_leader(self, record: _Record) -> Iterator[float]:
+        """Suspend and isolate the leader, and wake it once its successor has committed a command.
+
+        Its timers have stood still, so it leads on for an election timeout. Only workers reach it.
+        """
+        world, node = self._world, self._world.random_leader()
+        if node is None or (loop := node.loop) is None or loop.is_paused or node.core is None:
+            return
+        record()
+        term, cluster = node.core.view.term, world.ledger.cluster(node.cluster_id)
+        others = [other.peer for other in world.nodes if other is not node]
+        heal = world.network.partition([node.peer], others, one_way=False)
+        loop.suspend()
+        deadline = world.now + _MAX_SUSPENSION_SECONDS
+        while world.now < deadline and not any(
+            entry.term > term and entry.kind is EntryKind.COMMAND
+            for entry in cluster.committed[-1:]
+        ):
+            yield 0.01
+        loop.resume()
+        world.on_deposed_leader_resumed()
+        self._later(0.1, 1.0, heal)
+
+    def _move(self, record: _Record) -> Iterator[float]:
+        """Move a node's disk to another host, without its worker. Often depose the leader next."""
+        node = self._world.random_node()
+        if node is None or not self._budget.can_crash(node):
+            return
+        record()
+        node.crash()
+        node.witness_files = SimWitnessFiles(node.disk)
+        yield self._rng.uniform(0.05, 1.0)
+        node.start()
+        if self._rng.random() < 0.5:
+            yield self._rng.uniform(0.2, 1.5)
+            yield from self._deposed_leader(partial(self._record, "deposed leader"))
 
     def _clock_drift(self, node: SimNode | SimClient | None, record: _Record) -> None:
         if node is not None and node.loop is not None:

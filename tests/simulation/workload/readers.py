@@ -15,12 +15,14 @@ from mosaik.errors import ClusterLost, GroupTerminated, QueryOffline
 from mosaik.machines import Map
 from mosaik.machines.key_value import Get
 from tests.simulation.checks import Property
+from tests.simulation.checks.release import Release
 from tests.simulation.faults.injector import FaultInjector
+from tests.simulation.scenario import Scenario
 from tests.simulation.world.box_office import office_of
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
 
-__all__ = ["Readers"]
+__all__ = ["Readers", "strong_query"]
 
 #: The mean virtual seconds between two bursts, and between the queries of one.
 _BURST_SECONDS, _QUERY_SECONDS = 0.4, 0.1
@@ -57,7 +59,8 @@ class Readers:
         if group is None or node.closing:
             return
         started, committed = world.now, len(world.ledger.cluster(cluster_id).committed)
-        index = int((await group.query_at(self._query(node))).state_position)
+        query = strong_query(world.scenario, node.running_release)
+        index = int((await group.query_at(query)).state_position)
         world.require(
             index >= committed or node.cluster_id != cluster_id,
             Property.READ_LINEARIZABLE,
@@ -67,8 +70,9 @@ class Readers:
         if world.now == started and node.core is not None and len(node.configuration.voters) > 1:
             world.ledger.counts[f"leased reads: {'leader' if node.is_leader else 'follower'}"] += 1
 
-    def _query(self, node: SimNode) -> object:
-        scenario = self._world.scenario
-        if scenario.machine:
-            return office_of(node.running_release).contents()
-        return Map.Get("a") if scenario.has_map else Get("a")
+
+def strong_query(scenario: Scenario, release: Release) -> object:
+    """Return a query of the scenario's state machine, for a process with this code."""
+    if scenario.machine:
+        return office_of(release).contents()
+    return Map.Get("a") if scenario.has_map else Get("a")

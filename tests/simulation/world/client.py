@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from mosaik.client import Client
 from mosaik.coordination import lease
+from mosaik.machines import StateMachine
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.peer import SecretKey
 from tests.simulation.checks.key_value import HISTORY_EVENTS
@@ -14,9 +15,11 @@ from tests.simulation.checks.release import Release
 from tests.simulation.world.box_office import office_of
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
+from tests.simulation.world.machine import RecordingMap, VersionedMap
 from tests.simulation.world.network import BALANCERS, SimTransport
 from tests.simulation.world.node import GROUP_KEY, NETWORK_ID
 from tests.simulation.world.patches import EPOCH_MS
+from tests.simulation.world.witness_files import SimWitnessFiles
 
 __all__ = ["SimClient"]
 
@@ -34,7 +37,8 @@ class SimClient:
 
     Attributes:
         loop: The event loop of the process, or None while it is down.
-        release: Its code, in a scenario with `Scenario.machine`.
+        release: Its code, in a scenario with `Scenario.machine` or `Scenario.upgrades`.
+        witness_files: The files of the member on its host, if it is a worker.
     """
 
     def __init__(self, context: RunContext, name: str, application: _Application) -> None:
@@ -43,6 +47,7 @@ class SimClient:
         self.peer: Final = bytes(self._secret.peer)
         self.loop: VirtualLoop | None = None
         self.release = Release()
+        self.witness_files: SimWitnessFiles | None = None
         self._context: Final = context
         self._application: Final = application
         self._running: tuple[SimTransport, Client[Any, Any, Any]] | None = None
@@ -66,16 +71,25 @@ class SimClient:
             if has_shared_name
             else rng.sample(context.addresses, 2),
             key=GROUP_KEY,
-            machine=office_of(self.release)()
-            if context.scenario.machine
-            else KeyValue(history_events=HISTORY_EVENTS),
+            machine=self._create_machine(),
             node_name=self.name,
             timeout=_TIMEOUT,
             identity=self._secret,
             transport=lambda _secret, _network: transport,
         )
+        client._witness_files = self.witness_files  # pyright: ignore[reportPrivateUsage]  # `mosaik node` passes them on
         self._running = (transport, client)
         loop.call_soon(lambda: loop.create_task(self._main(client)))
+
+    def _create_machine(self) -> StateMachine[Any, Any, Any]:
+        scenario = self._context.scenario
+        if scenario.machine:
+            return office_of(self.release)()
+        if scenario.coordination:
+            return KeyValue(history_events=HISTORY_EVENTS)
+        if scenario.upgrades:
+            return VersionedMap(self.release.version, lambda: None, lambda: None)
+        return RecordingMap(lambda: None, lambda: None)
 
     async def _main(self, client: Client[Any, Any, Any]) -> None:
         try:

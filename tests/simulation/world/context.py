@@ -40,6 +40,7 @@ class RunContext:
         hash: CRC-32 of the trace so far.
         trace_hooks: Called with each line of the trace.
         on_migration_part: Called when a leader appends a part of a `Machine`'s migration.
+        on_deposed_leader_resumed: Called when a leader wakes up that does not know of its successor.
         blocked_seconds: The total of all calls of `block`.
         busy_seconds: The part of that which used the CPU.
     """
@@ -60,6 +61,7 @@ class RunContext:
         self.hash = 0
         self.trace_hooks: Final[list[Callable[[str], None]]] = []
         self.on_migration_part: Callable[[], None] = lambda: None
+        self.on_deposed_leader_resumed: Callable[[], None] = lambda: None
         self.blocked_seconds = 0.0
         self.busy_seconds = 0.0
         self._offices: Final[dict[bytes, ReferenceOffice]] = {}

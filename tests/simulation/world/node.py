@@ -41,6 +41,7 @@ from tests.simulation.world.network import SimTransport, address_of
 from tests.simulation.world.patches import EPOCH_MS
 from tests.simulation.world.snapshots import SimSnapshotStore
 from tests.simulation.world.store import SimStore
+from tests.simulation.world.witness_files import SimWitnessFiles
 from tests.simulation.world.writer import SimWorker
 
 __all__ = ["GROUP_KEY", "NETWORK_ID", "NodeListener", "SimNode"]
@@ -161,6 +162,7 @@ class SimNode(MonitoredNode):
 
     Attributes:
         disk: The disk, which survives crashes.
+        witness_files: The files of its current host, in a scenario with `Scenario.witnesses`.
         loop: The event loop of the process.
         groups: The groups of the process.
         group: The group handle of the process.
@@ -187,6 +189,7 @@ class SimNode(MonitoredNode):
         self.peer_id: Final = self._secret.peer
         super().__init__(name, bytes(self.peer_id), PlainStore(b""))
         self.disk: Final = SimDisk(name, directory)
+        self.witness_files = SimWitnessFiles(self.disk) if context.scenario.witnesses else None
         self.loop: VirtualLoop | None = None
         self.groups: Groups | None = None
         self.group: Group[Any, Any, Any] | None = None
@@ -338,6 +341,7 @@ class SimNode(MonitoredNode):
             config=_DISCOVERY_CONFIG,
         )
         host = _SimHost(transport, discovery, self.zone)
+        host.witness_files = self.witness_files
         host.accept(DISCOVERY, discovery.accept)
         await transport.start(host.dispatch)
         await discovery.start()
@@ -475,6 +479,8 @@ class SimNode(MonitoredNode):
             self.live_store.kill(power_loss=power_loss)
             writer.workers.pop(id(self.live_store), None)
             self.live_store = None
+        if self.witness_files is not None:
+            self.witness_files.on_crashed()
         if power_loss:
             self.disk.snapshots.lose_unsynced()
         if self.disk.volatile:

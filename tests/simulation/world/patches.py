@@ -17,6 +17,7 @@ from typing import Any, Final
 from mosaik._system import clocks
 from mosaik._system.files import read_at
 from mosaik._util.gil import LockSharer
+from mosaik.client import router
 from mosaik.consensus import Consensus
 from mosaik.coordination import lock
 from mosaik.groups.bonds import quiescence
@@ -48,6 +49,8 @@ _CLIENT_WINDOW: Final = 256
 FRAGMENT: Final = 2048
 #: A leader tries to become quiescent at almost every opportunity, even between two requests.
 _IDLE_HEARTBEATS: Final = 0.1
+#: How long a worker stays with a follower. The real time is longer than most simulated leaders last.
+_CARRY_SECONDS: Final = 0.1
 
 
 @contextmanager
@@ -121,6 +124,8 @@ def patch_system(
     ]
     if context.scenario.machine:
         patches += OfficeMonitor(context).patches()
+    if context.scenario.witnesses:
+        patches.append((router, "_CARRY", _CARRY_SECONDS))
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
     random_state, disabled_level = random.getstate(), logging.root.manager.disable
     workers = dict(writer.workers)

@@ -24,6 +24,7 @@ from mosaik.consensus import (
 )
 from mosaik.consensus.parameters import Parameters
 from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.testimony import Testimony
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from tests.simulation.checks import Property, monitor
@@ -52,6 +53,7 @@ class World(RunContext):
     Attributes:
         nodes: All nodes, running or not, in order of creation.
         client_processes: The processes that hold no replica, running or not.
+        workers: The same for those that run beside a member, with `Scenario.witnesses`.
         steps: Total number of steps of all consensus cores.
         allows_solo_bootstrap: Whether a node may currently bootstrap a cluster alone.
     """
@@ -66,6 +68,7 @@ class World(RunContext):
         super().__init__(seed, scenario, ignored)
         self.nodes: Final[list[SimNode]] = []
         self.client_processes: Final[list[SimClient]] = []
+        self.workers: Final[list[SimClient]] = []
         self.steps = 0
         self.allows_solo_bootstrap = self.scenario.split_bootstrap
         self._listener: Final = listener
@@ -86,7 +89,7 @@ class World(RunContext):
             finally:
                 for node in self.nodes:
                     node.crash(persist_write=False)
-                for client in self.client_processes:
+                for client in (*self.client_processes, *self.workers):
                     client.crash()
 
     def add_node(self) -> SimNode:
@@ -193,6 +196,15 @@ class _MonitoredCore(Consensus):
         node.generation += 1
         node.cluster_id, node.commit = node.store.hard_state.cluster_id, 0
         self._previous_view = self.view
+
+    def witnessed_index(self, testimony: Testimony) -> int:
+        index, counts = super().witnessed_index(testimony), self._world.ledger.counts
+        if index:
+            counts["witnessed reads"] += 1
+            counts["seeds with witnessed reads"] = 1
+        elif self.view.is_leader and testimony.term > self.view.term:
+            counts["witnesses of a newer term"] += 1
+        return index
 
     def step(
         self, inputs: Sequence[Input], now: float, wall_ms: int, lease_now: float | None = None
