@@ -228,6 +228,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         _upgrade,
     ),
     "leases": SoakPart("25 faults of members that read under leases", 1, _campaign("leases")),
+    "witnesses": SoakPart("25 faults of hosts whose workers read", 1, _campaign("witnesses")),
     "mixed-code": SoakPart(
         "ten minutes of faults while each member runs other code", 1, _campaign("mixed_code")
     ),

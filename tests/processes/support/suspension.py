@@ -16,7 +16,7 @@ import sys
 import time
 from typing import Final
 
-__all__ = ["SUSPEND", "WRAPPER"]
+__all__ = ["SUSPEND", "WRAPPER", "allow_suspension"]
 
 #: ``-P`` keeps this directory out of the node's import path.
 WRAPPER: Final = (sys.executable, "-P", __file__)
@@ -46,11 +46,16 @@ class _Clock:
         self._state = (self._real() - stopped_at, None)
 
 
-def _main() -> None:
-    """Run the command line ``python -m MODULE ...`` that follows this file's name."""
+def allow_suspension() -> None:
+    """Let `SUSPEND` suspend this process. Call it before the process has an event loop."""
     time.monotonic = clock = _Clock()
     signal.signal(SUSPEND, clock.suspend)
     sys.modules["uvloop"] = None  # type: ignore[assignment]  # makes the import fail
+
+
+def _main() -> None:
+    """Run the command line ``python -m MODULE ...`` that follows this file's name."""
+    allow_suspension()
     sys.argv = sys.argv[3:]
     sys.path.insert(0, os.getcwd())  # as -m does
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
