@@ -130,7 +130,8 @@ def _has_failed(data: object) -> bool:
 
 
 def _applications(options: argparse.Namespace) -> Report:
-    earlier = [add_commit(options.against)] if options.against else []
+    compared = [name for name in options.systems if options.against and SYSTEMS[name].is_mosaik]
+    earlier = [add_commit(name, options.against) for name in compared]
     measured = applications.run(
         [*options.systems, *earlier], bank.WORKLOADS, turns=options.runs, seconds=options.seconds
     )

@@ -25,12 +25,10 @@ _COLORS: Final = ("#4051b5", "#7b8794", "#c99a2e")
 def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
     """Write an SVG file with a panel for each workload, and in it a bar for each system's rate."""
     columns = len({row.workload.title for row in rows})
-    lines = len(rows) // columns
-    figure: Any = Figure(
-        figsize=(10, 1.7 + 0.24 * len(rows[0].medians) * lines), layout="constrained"
-    )
+    bars = [len(row.medians) for row in rows[::columns]]
+    figure: Any = Figure(figsize=(10, 1.9 + 0.24 * sum(bars)), layout="constrained")
     figure.get_layout_engine().set(hspace=0.08)
-    panels = figure.subplots(lines, columns, sharey=True, squeeze=False)
+    panels = figure.subplots(len(bars), columns, sharey="row", squeeze=False, height_ratios=bars)
     for axes, row in zip(panels.flat, rows, strict=True):
         _draw_rates(axes, row)
     for axes, row in zip(panels[0], rows[:columns], strict=True):
@@ -44,6 +42,7 @@ def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
         "PySyncObj never syncs to disk. PostgreSQL has two standbys, but no automatic failover."
     )
     legend = "mosaik node runs the member beside the application. The other blue bars embed it."
+    legend += " Synchronous threads use mosaik.blocking or psycopg."
     notes = "\n".join(["", legend, *verdicts(rows), caveat, footnote])
     figure.supxlabel(notes, x=0.005, ha="left", fontsize=9.5, linespacing=1.4)
     _save(figure, path)

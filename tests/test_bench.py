@@ -13,6 +13,7 @@ import pytest
 
 from bench.applications import compare as applications
 from bench.applications.bank import ACCOUNTS, OPENING_BALANCE, WORKLOADS, AuditFailed, Books, audit
+from bench.applications.systems import SYSTEMS
 from bench.applications.tables import tables as application_tables
 from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
@@ -137,9 +138,23 @@ async def test_applications_report_lost_row_failed_turn_and_missing_system(
     monkeypatch.setattr(applications, "_take_turn", AsyncMock(side_effect=outcomes))
     names = ["mosaik", "postgres", "etcd"]
     text = application_tables(await applications.run(names, WORKLOADS[:1], turns=2, seconds=1))
-    assert "mosaik loses 1 to PostgreSQL." in text
+    assert "mosaik loses 1 of 1 workloads to PostgreSQL." in text
     assert "A turn of mosaik failed and is left out: `wrong`" in text
     assert "etcd: not run: install it." in text
+
+
+async def test_applications_leave_out_synchronous_rows_of_system_without_such_client(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    slow, fast = (applications.Figures(rate, 1, 1, 1, 1) for rate in (10, 20))
+    outcomes = [("", [slow]), ("", [slow, slow]), ("", [fast, fast])]
+    monkeypatch.setattr(applications, "_take_turn", AsyncMock(side_effect=outcomes))
+    names, workloads = ["mosaik", "mosaik-node", "postgres"], [WORKLOADS[0], WORKLOADS[-1]]
+    text = application_tables(await applications.run(names, workloads, turns=1, seconds=1))
+    row = next(line for line in text.splitlines() if "synchronous" in line)
+    assert [cell.strip() for cell in row.split("|")[3:-1]] == ["", "10", "**20**"]
+    assert "mosaik loses 1 of 1 workloads" in text
+    assert "mosaik node loses 2 of 2 workloads" in text
 
 
 @needs_linux("/proc")
@@ -147,8 +162,9 @@ async def test_applications_report_lost_row_failed_turn_and_missing_system(
 @pytest.mark.real_time
 @pytest.mark.parametrize("name", ["mosaik-node", "mosaik-leases", "postgres", "etcd"])
 async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name: str) -> None:
-    results = await applications.run([name], [WORKLOADS[0], WORKLOADS[-1]], turns=1, seconds=0.2)
+    workloads = [WORKLOADS[0], WORKLOADS[11], WORKLOADS[15]]  # The last has synchronous transfers.
+    results = await applications.run([name], workloads, turns=1, seconds=0.2)
     if results.not_run:
         pytest.skip(results.not_run[name])
     assert results.failures == {}
-    assert len(results.rows) == 2
+    assert len(results.rows) == 2 + SYSTEMS[name].has_synchronous_client

@@ -1,6 +1,7 @@
 """One application process. It serves the requests of a `Process`.
 
 Its arguments are a module, the process's number, and the options of that module's ``connect`` as JSON.
+For synchronous workloads, the module also has ``connect_synchronously``.
 Like most applications, it leaves the interpreter's switch interval and garbage collector alone.
 """
 
@@ -10,6 +11,8 @@ import asyncio
 import ctypes
 import json
 import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from importlib import import_module
 from random import Random
@@ -19,7 +22,7 @@ from typing import Any, Final
 import msgspec
 import uvloop
 
-from bench.applications.bank import ACCOUNTS, Bank, Books, Workload
+from bench.applications.bank import ACCOUNTS, Bank, Books, SynchronousBank, Workload
 
 _HANDLER_SECONDS: Final = 0.001
 #: Linux ends a sleep about this many microseconds late.
@@ -44,8 +47,10 @@ async def _run_handlers(share: float, until: float, random: Random) -> None:
 
 
 class _Application:
-    def __init__(self, bank: Bank, number: int) -> None:
+    def __init__(self, bank: Bank, number: int, connect: Callable[[], SynchronousBank]) -> None:
         self._bank = bank
+        self._connect = connect
+        self._synchronous_bank: SynchronousBank | None = None
         self._number = number
         self._random = Random(number)
         self._transferred = [0] * ACCOUNTS
@@ -53,9 +58,16 @@ class _Application:
     async def open_accounts(self) -> None:
         await self._bank.open_accounts()
 
+    async def connect_synchronously(self) -> None:
+        """Prepare for synchronous workloads. They come last, so that the others run without these threads."""
+        if self._synchronous_bank is None:
+            self._synchronous_bank = await asyncio.to_thread(self._connect)
+
     async def load(self, begin: float, end: float, turn: int, **fields: Any) -> list[float]:
         """Run a workload from now on. Return the latency of each call that ends in the interval."""
         workload = Workload(**fields)
+        if workload.is_synchronous:
+            return await asyncio.to_thread(self._load_threads, workload, begin, end)
         self._bank.tune(workload)
         latencies: list[float] = []
 
@@ -79,8 +91,38 @@ class _Application:
             return
         source, target = self._random.sample(range(workload.accounts), 2)
         if await self._bank.transfer(source, target):
-            self._transferred[source] -= 1
-            self._transferred[target] += 1
+            self._book(source, target)
+
+    def _load_threads(self, workload: Workload, begin: float, end: float) -> list[float]:
+        bank = self._synchronous_bank
+        assert bank is not None
+        latencies: list[float] = []
+        transfers: list[tuple[int, int]] = []
+
+        def keep_calling() -> None:
+            now = monotonic()
+            while now < end:
+                called_at = now
+                if self._random.random() < workload.reads:
+                    bank.balance(self._random.randrange(workload.accounts))
+                else:
+                    source, target = self._random.sample(range(workload.accounts), 2)
+                    if bank.transfer(source, target):
+                        transfers.append((source, target))
+                now = monotonic()
+                if begin <= now < end:
+                    latencies.append(now - called_at)
+
+        with ThreadPoolExecutor(workload.callers) as threads:
+            for caller in [threads.submit(keep_calling) for _ in range(workload.callers)]:
+                caller.result()
+        for source, target in transfers:
+            self._book(source, target)
+        return latencies
+
+    def _book(self, source: int, target: int) -> None:
+        self._transferred[source] -= 1
+        self._transferred[target] += 1
 
     async def books(self) -> Books:
         return Books(await self._bank.balances(), self._transferred)
@@ -88,8 +130,11 @@ class _Application:
 
 async def _serve(module: str, number: int, options: dict[str, Any]) -> None:
     async with AsyncExitStack() as stack:
-        bank = await import_module(module).connect(stack, number, **options)
-        application = _Application(bank, number)
+        system = import_module(module)
+        bank = await system.connect(stack, number, **options)
+        application = _Application(
+            bank, number, lambda: system.connect_synchronously(stack, **options)
+        )
         print('{"event": "ready"}', flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             request = json.loads(line)

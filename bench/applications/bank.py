@@ -21,12 +21,14 @@ class Workload(msgspec.Struct, frozen=True):
         reads: The share of calls that read a balance. The others are transfers.
         callers: The number of calls in flight.
         busy: The share of the event loop's time that the application's other work takes.
+        is_synchronous: Each caller is a thread that blocks, as in Django and Flask.
     """
 
     accounts: int
     reads: float
     callers: int
     busy: float
+    is_synchronous: bool = False
 
     @property
     def title(self) -> str:
@@ -38,13 +40,15 @@ class Workload(msgspec.Struct, frozen=True):
     @property
     def conditions(self) -> str:
         """A description of the callers and their event loop."""
+        if self.is_synchronous:
+            return f"{PROCESSES} x {self.callers} threads, synchronous"
         loop = f"loop {self.busy:.0%} busy" if self.busy else "idle loop"
         return f"{PROCESSES} x {self.callers} callers, {loop}"
 
 
 WORKLOADS: Final = tuple(
-    Workload(accounts, reads, callers, busy)
-    for busy in (0.0, 0.8)
+    Workload(accounts, reads, callers, busy, is_synchronous)
+    for busy, is_synchronous in ((0.0, False), (0.8, False), (0.0, True))
     for callers in (1, MOST_CALLERS)
     for accounts, reads in ((10, 0.0), (ACCOUNTS, 0.0), (ACCOUNTS, 0.95))
 )
@@ -71,6 +75,18 @@ class Bank(Protocol):
 
     async def balances(self) -> list[int]:
         """Return all balances, by account."""
+        ...
+
+
+class SynchronousBank(Protocol):
+    """The calls of a `Bank` for threads that block. Up to `MOST_CALLERS` use it at once."""
+
+    def transfer(self, source: int, target: int) -> bool:
+        """See `Bank.transfer`."""
+        ...
+
+    def balance(self, account: int) -> int:
+        """See `Bank.balance`."""
         ...
 
 

@@ -58,7 +58,7 @@ class Figures(msgspec.Struct, frozen=True):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """A workload, and by system the figures of each turn and their medians."""
+    """A workload, and by system the figures of each turn and their medians. A system may lack a row."""
 
     workload: Workload
     turns: dict[str, list[Figures]]
@@ -82,8 +82,10 @@ async def run(
     measured: defaultdict[Workload, dict[str, list[Figures]]] = defaultdict(dict)
     for turn, name in product(range(1, turns + 1), names):
         _show(f"turn {turn}/{turns}, {name}, calls/s:", end="")
+        system = SYSTEMS[name]
+        own = [it for it in workloads if system.has_synchronous_client or not it.is_synchronous]
         try:
-            description, figures = await _take_turn(SYSTEMS[name], workloads, turn, seconds)
+            description, figures = await _take_turn(system, own, turn, seconds)
         except NotRun as reason:
             _show(f" not run: {reason}")
             results.not_run[name] = str(reason)
@@ -94,7 +96,7 @@ async def run(
         else:
             _show(" (audit passed)")
             results.descriptions[name] = description
-            for workload, each in zip(workloads, figures, strict=True):
+            for workload, each in zip(own, figures, strict=True):
                 measured[workload].setdefault(name, []).append(each)
     for workload, by_system in measured.items():
         medians = {name: _medians(by_system[name]) for name in names if name in by_system}
@@ -122,6 +124,10 @@ async def _take_turn(
         os.sync()  # No commit should wait for what the setup wrote.
         figures: list[Figures] = []
         for workload in workloads:
+            if workload.is_synchronous:
+                await asyncio.gather(
+                    *(it.request("connect_synchronously", timeout=_TIMEOUT) for it in applications)
+                )
             figures.append(await _measure(applications, deployment.pids, workload, turn, seconds))
             _show(f" {figures[-1].rate:.0f}", end="")
         audit([msgspec.convert(await each.request("books"), Books) for each in applications])

@@ -1,4 +1,4 @@
-"""The bank as a table in PostgreSQL. Each operation is one prepared statement, through asyncpg."""
+"""The bank as a table in PostgreSQL. Each operation is one prepared statement, through asyncpg or psycopg."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from importlib import import_module
 from typing import Any, Final
 
-from bench.applications.bank import ACCOUNTS, MOST_CALLERS, OPENING_BALANCE, Bank
+from bench.applications.bank import ACCOUNTS, MOST_CALLERS, OPENING_BALANCE, Bank, SynchronousBank
 
 _SETUP: Final = f"""
 -- With free space in its page, an update of a row leaves the index alone.
@@ -54,8 +54,36 @@ class _Bank(Bank):
         return list(await self._fetch("SELECT array_agg(funds ORDER BY account) FROM ledger"))
 
 
+class _SynchronousBank(SynchronousBank):
+    """It has a connection with one cursor for each thread."""
+
+    def __init__(self, cursors: list[Any]) -> None:
+        self._idle = cursors
+
+    def _fetch(self, statement: str, *arguments: int) -> Any:
+        cursor = self._idle.pop()
+        try:
+            return cursor.execute(statement, arguments, prepare=True).fetchone()[0]
+        finally:
+            self._idle.append(cursor)
+
+    def transfer(self, source: int, target: int) -> bool:
+        return bool(self._fetch("SELECT transfer(%s, %s)", source, target))
+
+    def balance(self, account: int) -> int:
+        return int(self._fetch("SELECT funds FROM ledger WHERE account = %s", account))
+
+
 async def connect(stack: AsyncExitStack, number: int, *, url: str) -> Bank:
     connections = [await import_module("asyncpg").connect(url) for _ in range(MOST_CALLERS)]
     for connection in connections:
         stack.callback(connection.terminate)
     return _Bank(connections)
+
+
+def connect_synchronously(stack: AsyncExitStack, *, url: str) -> SynchronousBank:
+    # Without autocommit, each call would also wait for a BEGIN and a COMMIT.
+    connections = [
+        import_module("psycopg").connect(url, autocommit=True) for _ in range(MOST_CALLERS)
+    ]
+    return _SynchronousBank([stack.enter_context(each).cursor() for each in connections])

@@ -29,25 +29,35 @@ def tables(results: Results) -> str:
 def verdicts(rows: Sequence[Row]) -> list[str]:
     """Return a sentence for each configuration of mosaik, which counts the rows that it loses."""
 
-    def losses(own: str, rival: str) -> int:
-        return sum(row.medians[own].rate < row.medians[rival].rate for row in rows)
+    def losses(own: str, rival: str) -> str:
+        shared = [row.medians for row in rows if own in row.medians and rival in row.medians]
+        lost = sum(each[own].rate < each[rival].rate for each in shared)
+        return f"{lost} of {len(shared)} workloads to {SYSTEMS[rival].title}"
 
-    names = list(rows[0].medians)
+    names = systems_in(rows)
     rivals = [name for name in names if not SYSTEMS[name].is_mosaik]
     sentences: list[str] = []
     for own in names:
         if rivals and own not in rivals:
-            counts = ", ".join(f"{losses(own, it)} to {SYSTEMS[it].title}" for it in rivals)
-            sentences.append(f"Of {len(rows)} workloads, {SYSTEMS[own].title} loses {counts}.")
+            counts = ", ".join(losses(own, it) for it in rivals)
+            sentences.append(f"{SYSTEMS[own].title} loses {counts}.")
     return sentences
 
 
+def systems_in(rows: Sequence[Row]) -> list[str]:
+    """Return the names of the systems that have any of these rows."""
+    return [*dict.fromkeys(name for row in rows for name in row.medians)]
+
+
 def _rates(rows: Sequence[Row]) -> str:
-    lines = [["calls per second", "conditions", *(SYSTEMS[it].title for it in rows[0].medians)]]
+    names = systems_in(rows)
+    lines = [["calls per second", "conditions", *(SYSTEMS[it].title for it in names)]]
     for row in rows:
-        rates = [each.rate for each in row.medians.values()]
-        cells = [f"**{rate:,.0f}**" if rate == max(rates) else f"{rate:,.0f}" for rate in rates]
-        lines.append([row.workload.title, row.workload.conditions, *cells])
+        best = max(each.rate for each in row.medians.values())
+        cells = dict.fromkeys(names, "")
+        for name, each in row.medians.items():
+            cells[name] = f"**{best:,.0f}**" if each.rate == best else f"{each.rate:,.0f}"
+        lines.append([row.workload.title, row.workload.conditions, *cells.values()])
     return _table(lines, labels=2)
 
 
