@@ -204,10 +204,10 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         `KeyboardInterrupt` has an `ImportStopped` as its ``__cause__``.
         """
         target: Any = self._unwrap()
-        rows = Import(
-            target._encode_row, target._submit_row, skip, timeout, on_progress, on_rejected
-        )
-        limit = self._limit(wait_failure, timeout)
+        rows: Import = target._start_import(skip, timeout, on_progress, on_rejected)
+        limit = self._limit(
+            wait_failure, 2 * timeout
+        )  # A round may wait for a pack, and then for rows.
         return rows.run_blocking(commands, lambda: current().run(rows.send, limit=limit))
 
 

@@ -216,6 +216,8 @@ def decode_json(
 
 def json_decoder(of: Any, *, construct: bool) -> Convert:
     """Return a function that does `decode_json` for many values of one type."""
+    if of in (int, float, bool):  # The cells of an import are mostly these, which hold no time.
+        return msgspec.json.Decoder(of).decode
     by_zones: dict[bool, Convert] = {}
 
     def decode(encoded: bytes | msgspec.Raw) -> Any:

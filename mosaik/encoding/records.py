@@ -381,7 +381,7 @@ def construct_record(cls: Any, values: dict[str, Any]) -> Any:
     if is_model(cls):
         if cls.__pydantic_root_model__:
             return cls(**values)
-        if any(info.validation_alias for info in cls.model_fields.values()):
+        if _has_aliases(cls):
             return cls.model_validate(values, by_alias=False, by_name=True)  # needs Pydantic 2.11
         return cls.model_validate(values)
     if is_attrs_class(cls):
@@ -391,6 +391,11 @@ def construct_record(cls: Any, values: dict[str, Any]) -> Any:
     else:
         return cls(**values)
     return cls(**{keywords[name]: value for name, value in values.items() if name in keywords})
+
+
+@lru_cache(maxsize=256)
+def _has_aliases(model: Any) -> bool:
+    return any(info.validation_alias for info in model.model_fields.values())
 
 
 def post_init_of(cls: Any) -> Any:

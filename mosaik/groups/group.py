@@ -300,13 +300,24 @@ class Group(Generic[C, Q, R]):
                 raised. It says which rows were applied, which are in doubt, and where to continue.
             ConfigError: An argument is invalid, or there are fewer rows than ``skip``.
         """
-        rows = Import(self._encode_row, self._submit_row, skip, timeout, on_progress, on_rejected)
-        return await rows.run(commands)
+        return await self._start_import(skip, timeout, on_progress, on_rejected).run(commands)
 
-    def _encode_row(self, command: Any) -> bytes:
-        return self._requests.codec.encode_checked(command)
+    def _start_import(
+        self,
+        skip: int,
+        timeout: Seconds,
+        on_progress: Callable[[int], object] | None,
+        on_rejected: Callable[[int, Rejected], object] | None,
+    ) -> Import:
+        encode = self._requests.codec.encode_checked
+        can_pack = self._requests.codec.can_pack
+        return Import(
+            encode, self._submit_row, skip, timeout, on_progress, on_rejected, can_pack=can_pack
+        )
 
-    def _submit_row(self, command: Any, payload: bytes, timeout: float) -> Pending[Any]:
+    def _submit_row(
+        self, command: Any, payload: bytes, timeout: float, _rows: Sequence[Any]
+    ) -> Pending[Any]:
         self._require_writable()
         return self._requests.execute_in_session(command, None, timeout, payload=payload)
 

@@ -2,10 +2,16 @@
 
 Theory of operation
 -------------------
-Each *row* is an ordinary command in the handle's session, which keeps the order and applies it once, also
+Each *row* is a command in the handle's session, which keeps the order and applies it once, also
 through a failover. Rows are sent in *rounds*, and a round is read only when the previous one has all its
 outcomes. So one round is all that is in memory, all that another caller can wait behind, and all that can be
-in doubt. The leader runs it in slices, like any other commands.
+in doubt.
+
+**Packs.** For a `Machine`, a round is first sent as one command, a `Pack`. Its result is how many of the
+first rows have succeeded; see `mosaik.machines.machine.evaluation.packs`. Only then are the other rows sent
+one by one, so they cannot overtake it, and each gets its own error. A pack whose outcome is unknown is never
+followed by its rows. After each pack that applies less than half of its rows, twice as many rounds go
+unpacked, so rows that do not suit a pack cost little more than without one.
 
 **The size of a round** starts at one row, and follows the time that the last one took. The time that even
 one row needs is allowed on top, or a distant leader would get its rows one by one.
@@ -51,28 +57,28 @@ from mosaik.errors import (
     VersionNotInForce,
     WrongKey,
 )
+from mosaik.schema.calls.pack import Pack, encode_pack
 
 #: The default seconds for which a row is retried. An import should outlast several elections.
 ROW_TIMEOUT: Final = 60.0
 #: A round takes no further row once it has this many rows, or bytes.
 MAX_ROUND_ROWS: Final = 512
 _MAX_ROUND_BYTES: Final = 512 << 10
+#: A round is packed if it has at least this many rows, and at most this many bytes.
+_MIN_PACK_ROWS: Final = 8
+_MAX_PACK_BYTES: Final = 2 * _MAX_ROUND_BYTES
+#: The most rounds that go unpacked after a pack that has not paid off.
+_MAX_PACK_PAUSE: Final = 32
 #: The seconds of work that a round should give the group.
 _ROUND_TIME: Final = 0.05
 #: Seconds of reading after which other tasks get the event loop.
 _READ_TIME: Final = 0.005
 #: Seconds for which an interrupted import waits for the outcomes of its round.
 _GRACE: Final = 3.0
+#: The errors that refuse a command for what it is. The rows of such a pack are judged one by one.
+_REFUSALS: Final = (*ERROR_RESULTS, CodecError, VersionNotInForce)
 #: After any other error, a command may have taken effect.
-_WITHOUT_EFFECT: Final = (
-    *ERROR_RESULTS,
-    CodecError,
-    GroupMismatch,
-    InvalidTicket,
-    Offline,
-    VersionNotInForce,
-    WrongKey,
-)
+_WITHOUT_EFFECT: Final = (*_REFUSALS, GroupMismatch, InvalidTicket, Offline, WrongKey)
 #: The most ranges of rows that a message lists.
 _MAX_RANGES: Final = 20
 
@@ -97,16 +103,22 @@ class _Round:
 
 
 class Import:
-    """One call of ``execute_each``. ``submit`` takes a command, its result of ``encode``, and a timeout."""
+    """One call of ``execute_each``.
+
+    ``submit`` takes a command, its result of ``encode``, a timeout, and the rows that the command stands for.
+    ``can_pack`` tells whether that command may be a `Pack`.
+    """
 
     def __init__(
         self,
         encode: Callable[[Any], bytes],
-        submit: Callable[[Any, bytes, float], asyncio.Future[Any]],
+        submit: Callable[[Any, bytes, float, Sequence[Any]], asyncio.Future[Any]],
         skip: int,
         timeout: Seconds,
         on_progress: Callable[[int], object] | None,
         on_rejected: Callable[[int, Rejected], object] | None,
+        *,
+        can_pack: bool,
     ) -> None:
         if type(skip) is not int or skip < 0:
             raise ConfigError(f"skip must be a number of rows, 0 or more, not {skip!r:.80}")
@@ -120,6 +132,9 @@ class Import:
         self._round_rows = 1
         #: The seconds of the fastest round since the last one of a single row.
         self._latency = inf
+        self._can_pack = can_pack
+        #: The rounds that are still to go unpacked, and how many did after the last pack.
+        self._unpacked_rounds = self._pack_pause = 0
         self._has_ended = False
         self._applied = 0
 
@@ -180,21 +195,49 @@ class Import:
         current = self._round
         clock = asyncio.get_running_loop().time
         started = clock()
+        done = await self._send_pack(current) if self._should_pack(current) else 0
+        if done is not None:
+            await self._send_rows(current, done)
+        self._resize(len(current.outcomes), clock() - started)
+
+    def _should_pack(self, current: _Round) -> bool:
+        if self._unpacked_rounds:
+            self._unpacked_rounds -= 1
+            return False
+        is_suitable = len(current.rows) >= _MIN_PACK_ROWS and current.size <= _MAX_PACK_BYTES
+        return self._can_pack and is_suitable
+
+    async def _send_pack(self, current: _Round) -> int | None:
+        """Return the number of rows that were applied, or None if no row is left to send."""
+        commands, payloads = zip(*current.rows, strict=True)
+        pack = Pack([*payloads])
+        try:
+            future = self._submit(pack, encode_pack(pack), self._timeout, commands)
+        except MosaikError:
+            return 0
+        try:
+            await _wait_for([future])
+        finally:
+            done, current.outcomes = _outcomes_of_pack(future, commands)
+        has_paid_off = 2 * (done or 0) >= len(commands)
+        self._pack_pause = 0 if has_paid_off else min(2 * self._pack_pause or 1, _MAX_PACK_PAUSE)
+        self._unpacked_rounds = self._pack_pause
+        return None if done == len(commands) else done
+
+    async def _send_rows(self, current: _Round, done: int) -> None:
+        """Submit each row after the first ``done`` as a command of its own."""
+        applied: list[BaseException | None] = [None] * done
+        current.outcomes = applied + [_unanswered()] * (len(current.rows) - done)
         futures: list[asyncio.Future[Any]] = []
         try:
-            for command, payload in current.rows:
-                futures.append(self._submit(command, payload, self._timeout))
+            for command, payload in current.rows[done:]:
+                futures.append(self._submit(command, payload, self._timeout, (command,)))
         except MosaikError as error:
             current.error = error
-        answered = asyncio.gather(*futures, return_exceptions=True)
         try:
-            await asyncio.wait([answered])
-        except asyncio.CancelledError:
-            await asyncio.wait([answered], timeout=_GRACE)
-            raise
+            await _wait_for(futures)
         finally:
-            current.outcomes = [it.exception() if it.done() else _unanswered() for it in futures]
-        self._resize(len(futures), clock() - started)
+            current.outcomes = [*applied, *map(_error_of, futures)]
 
     def _resize(self, count: int, elapsed: float) -> None:
         self._latency = elapsed if count == 1 else min(self._latency, elapsed)
@@ -299,6 +342,34 @@ def _name_rows(numbers: Sequence[int]) -> str:
 
 def _name_range(first: int, last: int) -> str:
     return f"row {first}" if first == last else f"rows {first} to {last}"
+
+
+async def _wait_for(futures: Sequence[asyncio.Future[Any]]) -> None:
+    """Wait for outcomes without ever cancelling them. If the caller is cancelled, wait briefly."""
+    answered = asyncio.gather(*futures, return_exceptions=True)
+    try:
+        await asyncio.wait([answered])
+    except asyncio.CancelledError:
+        await asyncio.wait([answered], timeout=_GRACE)
+        raise
+
+
+def _error_of(future: asyncio.Future[Any]) -> BaseException | None:
+    return future.exception() if future.done() else _unanswered()
+
+
+def _outcomes_of_pack(
+    future: asyncio.Future[Any], commands: Sequence[Any]
+) -> tuple[int | None, list[BaseException | None]]:
+    """Return how many rows were applied, or None if the import must stop, and the outcome of each row."""
+    error = _error_of(future)
+    if error is None or isinstance(error, _REFUSALS):
+        done: int = future.result().result if error is None else 0
+        unsent = Offline("not applied: the import stopped before it sent the row")
+        return done, [None if at < done else unsent for at in range(len(commands))]
+    if isinstance(error, Offline | OutcomeUnknown):
+        error.commands = [*commands]
+    return None, [error] * len(commands)
 
 
 def _unanswered() -> OutcomeUnknown:

@@ -4,6 +4,7 @@ Effects name places and not keys, may replace or rename a whole container, and h
 rows that an entry touches are read before and after it is applied, and compared.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.schema.calls.pack import PACK_NAME, PACK_PREFIX, names_in
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay, effects_of
 from mosaik.state.text import key_matcher
@@ -35,8 +37,10 @@ class RowChange(msgspec.Struct, frozen=True):
         index: The entry's index. The state at ``index - 1`` is the one before the change.
         time: The entry's log time.
         caller: The name of the caller's credential. None for a timer, a task or a holder of the group key.
-        command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
-        arguments: Its arguments by stored name, in the plain types of MessagePack. Secrets are masked.
+        command: The command's name, or "@migration" for `migrate` and `on_new_cluster`. It is "@pack" for
+            the rows of an import that share an entry.
+        arguments: Its arguments by stored name, in the plain types of MessagePack. Secrets are masked. For a
+            pack, it has the number of rows by the name of their command.
         timer: The key of the timer that ran the command, if one did.
         attribute: The attribute's name at that entry.
         key: The row's key. For a deque, it is the element's position at that time.
@@ -106,7 +110,7 @@ def apply_and_compare(
     before = [_Side(old, name, touched[name]) for name in names]
     cause = _Cause(None, "@migration", {"version": replay.version}, None)
     if names and effects:
-        cause = _cause_of(entry, old.rows)
+        cause = _cause_of(entry, effects, old.rows)
     if entry.kind is not EntryKind.VERSION:
         replay.apply(entry, effects)
     after = [_Side(replay.attributes, name, touched[name]) for name in names]
@@ -143,9 +147,11 @@ def _differ_as_a_whole(old: _Side, new: _Side) -> bool:
     return True
 
 
-def _cause_of(entry: Entry[Any], rows: Rows) -> _Cause:
+def _cause_of(entry: Entry[Any], effects: CommandEffects, rows: Rows) -> _Cause:
     caller = caller_of(split_effects(entry.payload)[1]) or None
     call = unwrap(entry.payload)[1]
+    if call.startswith(PACK_PREFIX) and isinstance(effects.result, int):
+        return _Cause(caller, PACK_NAME, dict(Counter(names_in(call, effects.result))), None)
     name, arguments = _decode_call(call)
     if name == name_of(FireTimer) and (timer := find_timer(rows, arguments["key"])):
         return _Cause(caller, *_decode_call(timer.command), timer.key)

@@ -73,50 +73,91 @@ async def test_import_with_on_rejected_continues(handle: Any) -> None:
     assert (applied, [*rejected], sum(steps)) == (19, [5], 20)
 
 
-async def test_cancelled_import_waits_for_its_round_and_leaves_no_doubt(handle: Any) -> None:
+@pytest.mark.parametrize(
+    ("last", "rejected", "skip"),
+    [(3, 0, 3), (15, 0, 15), (15, 12, 7)],
+    ids=["rows", "pack", "failed pack"],
+)
+async def test_cancelled_import_waits_for_its_round_and_leaves_no_doubt(
+    handle: Any, last: int, rejected: int, skip: int
+) -> None:
     def endless() -> Iterator[Any]:
         for number in count(1):
-            if number == 3:  # the last of its round
+            if number == last:  # the last of its round
                 task.cancel()
-            yield Journal.add(number)
+            yield Journal.add(-1 if number == rejected else number)
 
     task = asyncio.create_task(handle.execute_each(endless()))
     with pytest.raises(asyncio.CancelledError) as cancelled:
         await task
     stop = cancelled.value.__cause__
     assert isinstance(stop, ImportStopped)
-    assert (stop.skip, stop.in_doubt, await handle.query(Journal.all())) == (3, [], [1, 2, 3])
+    assert (stop.skip, stop.failed, stop.in_doubt) == (skip, {}, [])
+    assert await handle.query(Journal.all()) == [*range(1, skip + 1)]
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("sender", ["client", "follower"])
-def test_rows_are_applied_once_and_in_order_when_the_leader_crashes(sender: str) -> None:
+@pytest.mark.parametrize("entries", [9, 3, 8, 10, 20])
+def test_rows_are_applied_once_and_in_order_when_the_leader_crashes(
+    sender: str, entries: int
+) -> None:
+    """The packs start with entry 8. The third fails, so that its rows follow one by one."""
+
+    async def work(handle: Any) -> Any:
+        return await handle.execute_each(adds(200, rejected=50), on_rejected=lambda *_: None)
+
     with with_clients(Journal) as (cluster, clients):
         process = clients.new(timeout=60)
         leader, follower = cluster.leader, cluster.followers[0]
         before = leader.applied_index
         if sender == "client":
-            task = process.start(lambda client: client.execute_each(adds(200)))
+            task = process.start(work)
         else:
-            task = cluster.start(follower, cluster.group(follower).execute_each(adds(200)))
-        cluster.run_until(lambda: leader.applied_index >= before + 40)
+            task = cluster.start(follower, work(cluster.group(follower)))
+        cluster.run_until(lambda: leader.applied_index >= before + entries)
         leader.crash()
         assert not task.done()
-        assert cluster.finish(task) == 200
-        assert process.run(lambda client: client.query(Journal.all())) == [*range(1, 201)]
+        assert cluster.finish(task) == 199
+        rows = process.run(lambda client: client.query(Journal.all()))
+        assert rows == [*range(1, 50), *range(51, 201)]
 
 
-def test_rows_whose_replies_are_lost_until_the_timeout_are_in_doubt() -> None:
+@pytest.mark.parametrize("done", [1, 7], ids=["rows", "pack"])
+def test_rows_whose_replies_are_lost_until_the_timeout_are_in_doubt(done: int) -> None:
     with with_clients(Journal) as (cluster, clients):
         process = clients.new()
 
-        def deafen(_: int) -> None:
-            members = [node.peer_id for node in cluster.nodes]
-            cluster.world.network.partition(members, [process.client.peer], one_way=True)
+        def deafen(count: int) -> None:
+            if 2 * count > done:  # Each round has twice the rows of the last.
+                members = [node.peer_id for node in cluster.nodes]
+                cluster.world.network.partition(members, [process.client.peer], one_way=True)
 
-        with pytest.raises(ImportStopped, match=r"Done: row 1\. In doubt: rows 2 to 3"):
+        last = 2 * done + 1
+        with pytest.raises(
+            ImportStopped, match=rf" {done}\. In doubt: rows {done + 1} to {last}\."
+        ):
             process.run(lambda it: it.execute_each(adds(50), timeout=2, on_progress=deafen))
-        assert clients.new().run(lambda client: client.query(Journal.all())) == [1, 2, 3]
+        assert clients.new().run(lambda client: client.query(Journal.all())) == [
+            *range(1, last + 1)
+        ]
+
+
+async def test_pack_with_an_unknown_outcome_is_not_followed_by_its_rows() -> None:
+    sent: list[int] = []
+
+    def submit(_command: Any, _payload: bytes, _timeout: float, rows: Any) -> asyncio.Future[Any]:
+        sent.append(len(rows))
+        future = asyncio.Future[Any]()
+        if len(rows) > 1:
+            future.set_exception(OutcomeUnknown(""))
+        else:
+            future.set_result(None)
+        return future
+
+    with pytest.raises(ImportStopped) as stop:
+        await Import(bytes, submit, 0, 1, None, None, can_pack=True).run([0] * 20)
+    assert (sent, stop.value.skip, stop.value.in_doubt) == ([1] * 7 + [8], 7, [*range(8, 16)])
 
 
 class FakeLeader:
@@ -131,12 +172,20 @@ class FakeLeader:
         self._patch = patch
 
     async def run(self, rows: list[Any], size: int = 1, on_rejected: Any = None) -> None:
-        work = Import(lambda _: bytes(size), self._submit, 0, 1, self.rounds.append, on_rejected)
+        work = Import(
+            lambda _: bytes(size),
+            self._submit,
+            0,
+            1,
+            self.rounds.append,
+            on_rejected,
+            can_pack=False,
+        )
         with self._patch.context() as patch:
             patch.setattr(asyncio.get_running_loop(), "time", lambda: self._now)
             await work.run(rows)
 
-    def _submit(self, row: Any, payload: bytes, timeout: float) -> asyncio.Future[Any]:
+    def _submit(self, row: Any, payload: bytes, timeout: float, rows: Any) -> asyncio.Future[Any]:
         self._now += self._per_row + self._latency * (self._sent == sum(self.rounds))
         self._sent += 1
         future = asyncio.Future[Any]()

@@ -29,6 +29,7 @@ from mosaik.groups.importing import ROW_TIMEOUT
 from mosaik.machines import StateMachine
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
+from mosaik.schema.calls.pack import Pack
 from mosaik.state_machine.protocol.calls import name_of
 
 _json_option: Final = click.option(
@@ -139,7 +140,7 @@ def _by_name(of: Any) -> dict[str, Any]:
     return {
         name_of(class_in(it)): bare_type(it)
         for it in records
-        if not issubclass(class_in(it), InternalCommand)
+        if not issubclass(class_in(it), InternalCommand | Pack)
     }
 
 

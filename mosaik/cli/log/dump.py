@@ -35,6 +35,7 @@ from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.schema.calls.pack import PACK_NAME
 from mosaik.schema.record_changes import describe_record_changes
 from mosaik.schema.recorded import read_record, require_well_formed, revision_of
 from mosaik.state.changes import RowChange, touched_by
@@ -256,11 +257,13 @@ def decode_payload(payload: bytes) -> Any:
 
 
 def _decode_command(command: bytes) -> Any:
-    """Also decode the command that a task has returned. In hex, its secrets would not be masked."""
+    """Also decode the command that a task has returned, and those of a pack. Hex would show their secrets."""
     decoded = msgspec.msgpack.decode(command)
     with suppress(TypeError, KeyError):
         if decoded[NAME_FIELD] == name_of(FinishRun) and decoded["command"]:
             decoded["command"] = msgspec.msgpack.decode(decoded["command"])
+        elif decoded[NAME_FIELD] == PACK_NAME:
+            decoded["calls"] = [*map(msgspec.msgpack.decode, decoded["calls"])]
     return decoded
 
 

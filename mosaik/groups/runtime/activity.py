@@ -204,12 +204,23 @@ class CommandCounts:
             self._add(command, result, number)
 
     def record_named(
-        self, first: int, times_ms: list[int], outcomes: Sequence[tuple[str, str] | None]
+        self,
+        first: int,
+        times_ms: list[int],
+        outcomes: Sequence[tuple[str, str] | None],
+        packed: dict[int, list[str]],
     ) -> None:
-        """Do `record` with the name and the outcome of each command. None stands for no command."""
+        """Do `record` with the name and the outcome of each command. None stands for no command.
+
+        ``packed`` has the names of the commands that have succeeded in each pack, by its position.
+        """
         start = self._advance(first, times_ms, len(outcomes))
         for (name, outcome), number in Counter(filter(None, outcomes[start:])).items():
             self._count(name, outcome, number)
+        for at, names in packed.items():
+            if at >= start:
+                for name, number in Counter(names).items():
+                    self._count(name, "succeeded", number)
 
     def _advance(self, first: int, times_ms: list[int], count: int) -> int:
         """Mark entries as counted, and return how many of them were before."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import lru_cache
 from inspect import getattr_static
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, cast, get_args
 
 from blake3 import blake3
 
 from mosaik._util.validation import check_key
 from mosaik.encoding.annotations import bare_type
 from mosaik.errors import CodecError, ConfigError, Rejected
-from mosaik.machines.machine.context import MachineContext
+from mosaik.machines.machine.context import MachineContext, PackedContext
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
 from mosaik.machines.machine.declarations.immutable import (
@@ -282,6 +282,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             if runner.query_context is None:
                 raise self.__outside_command("context")
             transaction.context = runner.query_context()
+        if transaction.is_packed:
+            return cast("MachineContext", PackedContext(transaction.context, transaction.access))
         cursor, time_ms, group, _, version, caller = transaction.context
         return MachineContext(cursor, time_ms, group, version, caller)
 

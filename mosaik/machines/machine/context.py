@@ -1,12 +1,14 @@
 """`MachineContext`: what a command or a query knows of its place in the log."""
 
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.backfills import Backfill
 from mosaik.machines.machine.declarations.running import active_runner
+from mosaik.machines.machine.views.access import Access
 from mosaik.primitives.position import Cursor
 from mosaik.state_machine.protocol.calls import Command
+from mosaik.state_machine.protocol.context import ApplyContext
 
 
 class MachineContext(NamedTuple):
@@ -47,3 +49,23 @@ class MachineContext(NamedTuple):
         if runner is None or runner.current.transaction.access.is_query:
             raise ConfigError("context.start() works only in a command or in migrate()")
         runner.start_backfill(backfill, key, then)
+
+
+class PackedContext:
+    """Takes the place of the `MachineContext` for a command in a pack, which has no log entry of its own.
+
+    Any use that could reveal the cursor ends the pack, even if the command catches the error. The command
+    then runs again on its own, so an id that it derives from its index is unique.
+    """
+
+    start: Any = MachineContext.start
+
+    def __init__(self, context: ApplyContext, access: Access) -> None:
+        _, self.time_ms, self.group, _, self.version, self.caller = context
+        self._access = access
+
+    def _end_pack(self, *_arguments: object) -> NoReturn:
+        self._access.failure = ConfigError("this command needs a log entry of its own")
+        raise self._access.failure
+
+    __getattr__ = __getitem__ = __len__ = __eq__ = __hash__ = __repr__ = __reduce__ = _end_pack

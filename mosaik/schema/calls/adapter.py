@@ -31,6 +31,7 @@ from mosaik.schema.calls.editor import (
     with_fingerprint_times,
 )
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.pack import edit_calls
 from mosaik.schema.calls.retired import retired_defaults
 from mosaik.schema.calls.tags import unknown_tags, untagged_parts
 from mosaik.schema.calls.tree import Pairs, Part, Record, Tree, Trees
@@ -161,6 +162,12 @@ class Adapter:
 
     def adapt(self, call: bytes) -> bytes:
         """Return a call in the receiver's terms, or raise `Lacking`."""
+        return edit_calls(call, self._adapt_strictly)
+
+    def _adapt_leniently(self, call: bytes) -> bytes:
+        return self._lenient.apply(self.without_tags(call))
+
+    def _adapt_strictly(self, call: bytes) -> bytes:
         if self._refused and (lacking := self._refused.get(name_in(call))):
             raise Lacking(lacking)
         return self._strict.apply(self.without_tags(call))
@@ -194,7 +201,7 @@ class Adapter:
         """Do `adapt` and `adapt_key` behind any header, but keep what the receiver will refuse."""
         try:
             header, call = unwrap(payload)
-            adapted = call and self._lenient.apply(self.without_tags(call))
+            adapted = call and edit_calls(call, self._adapt_leniently)
         except CodecError:
             return payload
         key = b"" if header is None else header.key

@@ -77,6 +77,24 @@ async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
     assert seen == [Counter.Increment(3), Map.Insert("a", b"b")]
 
 
+class Tally(Machine, name="tally"):
+    total: int = 0
+
+    @command
+    def add(self, amount: int) -> None:
+        self.total += amount
+
+
+async def test_commands_of_an_import_have_an_index_each(tmp_path: Path) -> None:
+    store, rows = Audited(), [Tally.add(amount) for amount in range(40)]
+    async with Network("test", data_dir=tmp_path) as network:
+        builder = network.groups().with_key(GroupKey.generate())
+        builder = builder.with_consensus_config(fast(bootstrap_expect=1))
+        group = builder.with_state_machine(Tally()).with_log_storage(store).join()
+        await group.execute_each(rows)
+    assert [*dict[int, object](store.seen).values()] == rows
+
+
 class Alarm(Machine, name="alarm"):
     rings: int = 0
 

@@ -43,6 +43,7 @@ class CellReader:
         self._decode = json_decoder(extended(of), construct=True)
         self._is_optional = is_optional
         self._is_text = is_text
+        self._is_plain_text = of in (str, str | None)
         classes = {*_classes_of(of)}
         self._allows_none = bool(classes & {NoneType, Any, object})
         self._classes = classes - {NoneType, msgspec.UnsetType}
@@ -54,8 +55,11 @@ class CellReader:
 
     def read(self, cell: Any) -> Any:
         """Return the value of a cell or `OMITTED`, or raise `ValueError`."""
-        encoded = self._as_json(cell)
-        if cell is None or encoded == b"null":
+        if cell is None:
+            return self._read_empty()
+        if self._is_plain_text and cell.__class__ is str:
+            return cell
+        if (encoded := self._as_json(cell)) == b"null":
             return self._read_empty()
         if self._has_secret and f'"{MASK}"'.encode() in encoded:
             raise ValueError("an export has masked this secret; put the real one in its place")

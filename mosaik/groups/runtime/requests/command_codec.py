@@ -43,6 +43,8 @@ class CommandCodec:
         codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True)
         self._codec = codec
         self._limit = limit
+        #: True if a `Pack` is a command, as it is of every `Machine`.
+        self.can_pack: Final = self._internals.commands is not None
         #: True if the command type itself bounds the nesting depth.
         self._is_bounded = has_bounded_depth(machine.command_type)
         #: The classes of commands that bound it, even if others do not.

@@ -50,6 +50,7 @@ from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
 from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
+from mosaik.schema.calls.pack import Pack
 from mosaik.schema.calls.retired import recorded_trees
 from mosaik.schema.calls.tree import Trees
 from mosaik.schema.change import describe_refusals
@@ -70,6 +71,8 @@ from mosaik.state_machine.values.table import Table
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 #: The limit for the call of a task, and for the command that it returns.
 _MAX_TASK_CALL: Final = 1 << 20
+#: The commands that every `Machine` has besides those that it declares.
+_OWN_COMMANDS: Final = (*TIMER_COMMANDS, *TASK_COMMANDS, Pack)
 
 
 class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
@@ -192,7 +195,7 @@ class Definition:
         #: The calls that the log or the rows may hold.
         self._recorded: Final = self.commands | self.task_handlers
         self.command_type: Final = _union(
-            [*(it.call_type for it in self._recorded.values()), *TIMER_COMMANDS, *TASK_COMMANDS]
+            [*(it.call_type for it in self._recorded.values()), *_OWN_COMMANDS]
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)

@@ -12,6 +12,8 @@ its head, so that code which lacks the attribute finds nothing of it.
 The annotation decides how a value is written, but the head decides how it is read. So a release may change
 the type of a key to one that needs the other form.
 
+The commands of a pack share a transaction, and `settle` separates each from the next.
+
 `close` undoes what the views wrote, whether the command succeeded or not. The rows advance only by
 `Rows.apply`, on the leader as on any member.
 """
@@ -26,6 +28,7 @@ from mosaik.encoding.annotations import annotations_within, class_in
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.cells import (
     intern_headers,
+    is_own_cell,
     is_same_cell,
 )
 from mosaik.machines.machine.declarations.schedule import TimerChanges
@@ -81,6 +84,7 @@ class Transaction:
         "context",
         "ends_task",
         "events",
+        "is_packed",
         "revision",
         "tasks",
         "timers",
@@ -97,6 +101,8 @@ class Transaction:
         self.tasks: list[Enqueue | Cancel] = []
         #: True for the command that a task has returned.
         self.ends_task = False
+        #: True for the commands of a pack.
+        self.is_packed = False
         self._values: dict[str, Any] = {}
         #: The cell from which each attribute in one row was decoded.
         self._loaded: dict[str, Cell] = {}
@@ -305,6 +311,34 @@ class Transaction:
             )
         return changes
 
+    def settle(self) -> bool:
+        """Prepare for another command, which must find what a transaction of its own would load.
+
+        That is possible if the commands have only used rows and atoms, under the schema of this code.
+        Otherwise do nothing and return False, and `changes` must follow. Raise what `changes` would raise.
+        """
+        access, workspace = self.access, self._workspace
+        if workspace.write_guard or workspace.conversion or self.timers is not None or self.tasks:
+            return False
+        views: list[tuple[Any, Elements]] = []
+        for name, value in self._values.items():
+            if not isinstance(value, ContainerView):
+                if not is_own_cell(value):
+                    return False
+            elif (elements := elements_of(value)).origin == name:
+                views.append((value, elements))
+            else:
+                return False
+        self._require_no_lost_write()
+        if self._indexes is not None and not self._indexes.settle():
+            return False
+        for view, elements in views:
+            access.claim(id(view), (str, elements.where))
+        for _, elements in views:
+            elements.settle()
+        access.release_claims()
+        return True
+
     def kept_defaults(self) -> list[Change]:
         """Return the changes that give each default its rows if it is large, or the record lacks it."""
         changes: list[Change] = []
@@ -385,7 +419,7 @@ class Transaction:
 
     def close(self) -> None:
         """Leave the rows as they were found."""
-        self.access.close()
+        self.access.release_claims()
         if self._indexes is not None:
             self._indexes.close()
             self._indexes = None

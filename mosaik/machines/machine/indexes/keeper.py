@@ -114,6 +114,17 @@ class IndexKeeper:
             for index in self._scope.indexes.values():
                 self._update_unfinished(index)
 
+    def settle(self) -> bool:
+        """Update all indexes for `Transaction.settle`, or return False if one may be unfinished."""
+        if self._marks or SWEEPS in self._access.rows.heads:
+            return False
+        for name, index in self._scope.indexes.items():
+            if self._is_due(index):
+                self._get(name)
+                self._refresh(index)
+                self._trackers[name].forget_records()
+        return True
+
     def _update_unfinished(self, index: DeclaredIndex) -> None:
         name, rows = index.definition.source, self._access.rows
         is_retired = index.retired <= self._scope.version

@@ -16,6 +16,7 @@ from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.pack import PACK_NAME, names_in
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: How the metrics name each `CommandStatus`.
@@ -39,12 +40,15 @@ class EffectsExecutor(ReplicaExecutor):
         self._effects: tuple[bytes | None, ...] = ()
         self._outcomes: list[tuple[str, str] | None] = []
         self._first = 0
+        #: The names of the commands that have succeeded in each pack of that chunk, by its position.
+        self._packed: dict[int, list[str]] = {}
 
     def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
         self._parts.discard()
         self._effects, payloads = zip(*map(split_effects, chunk.payloads), strict=True)
         self._outcomes = [None] * len(payloads)
         self._first = chunk.first
+        self._packed = {}
         results = super().apply(replace(chunk, payloads=list(payloads)), version, until)
         outcomes = self._outcomes[: len(results)]
         ran = sum(map(bool, outcomes))
@@ -52,7 +56,7 @@ class EffectsExecutor(ReplicaExecutor):
             raise InternalError(f"the leader ran a command from {chunk.first} on that is refused")
         if ran < len(results) and Skipped.NO_COMMAND in results:
             _refuse_missing(chunk.first + results.index(Skipped.NO_COMMAND))
-        self._counts.record_named(chunk.first, chunk.times_ms, outcomes)
+        self._counts.record_named(chunk.first, chunk.times_ms, outcomes, self._packed)
         self._effects = ()
         return results
 
@@ -85,7 +89,8 @@ class EffectsExecutor(ReplicaExecutor):
             at = index - self._first
             effects = decode_effects(self._effects[at] or _refuse_missing(index))
             result: Any = effects.result
-            self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
+            name = name_in(command)
+            self._outcomes[at] = name, _OUTCOMES[effects.status]
             if effects.status:  # It has not succeeded.
                 if effects.status is CommandStatus.TOO_NEW:
                     return results or [VersionNotInForce(result.decode())]
@@ -93,6 +98,8 @@ class EffectsExecutor(ReplicaExecutor):
                     return results or [Deferred(result.decode())]
                 if effects.status is CommandStatus.FAILED:
                     self._key = b""
+            elif name == PACK_NAME:
+                self._packed[at] = names_in(command, result)
             self._runner.apply(effects)
             if type(result) is bytes:
                 if encoded is not None:

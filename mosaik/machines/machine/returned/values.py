@@ -19,6 +19,7 @@ from mosaik.machines.machine.declarations.listed import spell_annotation
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
 from mosaik.machines.machine.returned.codec import ReturnedCodec
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.pack import Pack
 from mosaik.schema.model import ANY, NAMED, Container, Role, Type, tag_of
 from mosaik.state_machine.values.classes import declared_by
 from mosaik.state_machine.values.copying import copy_value
@@ -69,7 +70,10 @@ class Returned:
     @cached_property
     def unreadable(self) -> dict[type, str]:
         """Why this code could not read the result of a command, by the class of its calls."""
-        return self._problems_of_calls(self._unreadable_classes)
+        problems = self._problems_of_calls(self._unreadable_classes)
+        if problems:  # An import then sends its rows one by one, and each is judged by its class.
+            problems[Pack] = min(problems.values())
+        return problems
 
     @cached_property
     def _unreadable_classes(self) -> dict[str, str]:

@@ -132,7 +132,8 @@ class Access:
         if self.failure is not None and self.failure.__cause__ is not rejection:
             raise self.failure
 
-    def close(self) -> None:
+    def release_claims(self) -> None:
+        """Forget what `claim` has recorded."""
         self._owners.clear()
 
 

@@ -236,7 +236,7 @@ BUGS: dict[Any, Change] = {
     test_checkpoint_outlives_later_writes: edits(PageFiles._pin, "self._pins, pins", "pins, []"),
     test_checkpoint_outlives_a_power_loss: skips(PageFile.sync),
     test_command_that_swallows_a_bad_page_runs_again: edits(
-        Tip._run, "self._pool.require_intact()", "pass"
+        Tip._finish_run, "self._pool.require_intact()", "pass"
     ),
     test_query_that_swallows_a_bad_page_is_refused: edits(
         Runner.query, "self.pages.pool.require_intact()", "pass"

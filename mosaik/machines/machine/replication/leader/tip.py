@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
+from mosaik.machines.machine.evaluation.packs import PackRun
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, InternalCommand
@@ -25,6 +27,7 @@ from mosaik.primitives.session_header import (
     with_effects,
     without_command,
 )
+from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.state_machine import ApplyContext
@@ -158,6 +161,8 @@ class Tip(Executor):
 
     def _run(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
         """Run a command. ``number`` is its session and sequence number, or None."""
+        if payload.startswith(PACK_PREFIX):
+            return self._run_pack(payload, context, number)
         started = time.perf_counter()
         try:
             command = self._runner.commands.admit(payload)
@@ -175,11 +180,7 @@ class Tip(Executor):
             self._budget.exhaust()
         room = _ROOM - len(payload)
         evaluated = self._runner.run(self._draft, command, context, self._budget, room)
-        if self._pool is not None:
-            self._pool.require_intact()
-        has_stalled = time.perf_counter() - started > self._election_timeout / 2
-        if identity is not None and (has_stalled or self._budget.is_exhausted):
-            self._remember_slow(identity)
+        self._finish_run(identity, started)
         if evaluated.error is None:
             return evaluated
         hindrance = self._hindrance(command, evaluated.error)
@@ -193,6 +194,34 @@ class Tip(Executor):
         if hindrance is not None or not is_early:
             self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
+
+    def _run_pack(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
+        """Run a pack, or none of its calls if it has stalled before or the store lists the commands."""
+        started = time.perf_counter()
+        calls: list[bytes] = []
+        if number not in self._slow and not self._applier.decoders.are_used:
+            with suppress(CodecError):
+                calls = calls_in(payload)
+        isolation = self._applier.isolation
+        pack = PackRun(self._runner, self._draft, context, self._budget, isolation, self._admit)
+        evaluated = pack.run(calls, _ROOM - len(payload), self._election_timeout)
+        self._finish_run(number, started)
+        return evaluated
+
+    def _admit(self, call: bytes) -> object:
+        """Decode a call of a pack, or raise what refuses it."""
+        command = self._runner.commands.admit(call)
+        if (refusal := self._applier.code.refusal(command, self._version)) is not None:
+            raise refusal
+        return command
+
+    def _finish_run(self, identity: Hashable, started: float) -> None:
+        """Raise if a page was unreadable, and remember a command that must not run here again."""
+        if self._pool is not None:
+            self._pool.require_intact()
+        has_stalled = time.perf_counter() - started > self._election_timeout / 2
+        if identity is not None and (has_stalled or self._budget.is_exhausted):
+            self._remember_slow(identity)
 
     def _hindrance(self, command: object, error: BaseException) -> Hindrance | None:
         """Return why a command has failed, if a deployment is the cause and the call is not new."""

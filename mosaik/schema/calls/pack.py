@@ -1,0 +1,48 @@
+"""`Pack`, the command in which an import sends many calls of a `Machine`; see `mosaik.groups.importing`."""
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.schema.calls.names import NAME_FIELD, name_in
+
+PACK_NAME: Final = "@pack"
+
+
+class Pack(
+    msgspec.Struct, frozen=True, tag=PACK_NAME, tag_field=NAME_FIELD, forbid_unknown_fields=True
+):
+    """Encoded calls that share a log entry.
+
+    Its result is how many of the first calls have succeeded. The others have had no effect.
+    """
+
+    calls: list[bytes]
+
+
+encode_pack: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Pack).decode
+#: Every encoded pack starts with these bytes, and no other call does.
+PACK_PREFIX: Final = encode_pack(Pack([]))[:-1]
+
+
+def calls_in(pack: bytes) -> list[bytes]:
+    """Return the calls of an encoded pack, or raise `CodecError`."""
+    try:
+        return _decode(pack).calls
+    except msgspec.DecodeError as error:
+        raise CodecError(f"not a pack of calls: {error}") from error
+
+
+def names_in(pack: bytes, count: int) -> list[str]:
+    """Return the names of the calls that have succeeded, given the result of a pack."""
+    return [*map(name_in, calls_in(pack)[:count])] if count else []
+
+
+def edit_calls(call: bytes, edit: Callable[[bytes], bytes]) -> bytes:
+    """Apply a function to an encoded call or, if that is a pack, to each call in it."""
+    if not call.startswith(PACK_PREFIX):
+        return edit(call)
+    return encode_pack(Pack([*map(edit, calls_in(call))]))
