@@ -62,7 +62,7 @@ MIN_COVERAGE: Final = {
     "leased reads: leader": 1.0,
     "leased reads: follower": 1.0,
     "witnessed reads": 1.0,
-    "witnesses of a newer term": 0.05,
+    "fault: deposed leader": 0.1,
 }
 #: What a batch must also reach if all its seeds have read leases.
 MIN_LEASE_COVERAGE: Final = {
