@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.keys.idle import IdleExpiry
 from mosaik.groups.runtime.machine.keys.table import KeyUsage
 from mosaik.groups.runtime.machine.kind import Hindrance
 from mosaik.groups.runtime.machine.kind_choice import kind_of
@@ -23,7 +24,7 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 class _Requests(Protocol):
     """The members of `Requests` that the host uses."""
 
-    def execute(self, command: Any) -> Pending[Any]: ...
+    def execute(self, command: Any, payload: bytes | None = None) -> Pending[Any]: ...
     def catch_up(self) -> Pending[int]: ...
     def retry_queued(self) -> None: ...
     def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None: ...
@@ -78,6 +79,9 @@ class MachineHost:
         self.revocations: Final = Watch(0)
         self.authorize: Final = internals_of(machine).authorize
         self._loop: Final = asyncio.get_running_loop()
+        self._idle_expiry: Final = IdleExpiry(
+            port, self.applier, lambda payload: self.requests.execute(None, payload)
+        )
         self._is_readable = True
         #: Called when the `PurgeRecord` may have changed.
         self.on_purge: Callable[[], None] = lambda: None
@@ -117,6 +121,7 @@ class MachineHost:
         if not self._is_readable and self.applier.is_prepared:
             self._publish_readable()
         self.snapshots.on_applied()
+        self._idle_expiry.watch()
         if (view := self._port.view) is not None and view.is_leader:
             self.leader.on_applied()
         self.requests.retry_queued()
@@ -164,6 +169,7 @@ class MachineHost:
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
         self.applier.stop()
+        self._idle_expiry.stop()
         self.fitness.stop()
         self.watchers.stop(error)
 

@@ -1,6 +1,13 @@
-"""What tests compare of two tables, which may differ in the expired keys that they still hold."""
+"""Comparing tables, which may differ in the expired keys that they still hold, and copying them."""
 
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+from msgspec.msgpack import encode
+
+from mosaik.groups.runtime.machine.keys.pages import PageStore
 from mosaik.groups.runtime.machine.keys.table import FirstUse, KeysAhead, KeyTable
+from mosaik.groups.runtime.snapshots.contents import LAYOUT, decode_sessions, encode_rows
 
 
 def remembered(keys: KeyTable, time_ms: int) -> list[FirstUse]:
@@ -17,3 +24,14 @@ def remembered(keys: KeyTable, time_ms: int) -> list[FirstUse]:
 def replicated(keys: KeyTable, time_ms: int) -> object:
     """Return a copy of all that decides about a key."""
     return keys.limits, remembered(keys, time_ms), keys._shares.copy()._live(keys._oldest(time_ms))
+
+
+def chunks_of(keys: KeyTable, pins: list[object] | None = None) -> Iterator[bytes]:
+    """Capture a table now, and return the chunks of a snapshot, or of a checkpoint with ``pins``."""
+    return chain([encode(LAYOUT)], encode_rows(keys.copy().rows(pins)), [encode([])])
+
+
+def restored(
+    chunks: Iterable[bytes], store: PageStore, pins: list[object] | None = None
+) -> KeyTable:
+    return decode_sessions(chunks, store, pins).keys
