@@ -177,6 +177,7 @@ nav:
       - explanation/membership.md
       - explanation/storage.md
       - explanation/snapshots.md
+      - explanation/idempotency-keys.md
       - explanation/page-file.md
       - explanation/backups.md
       - explanation/versions.md

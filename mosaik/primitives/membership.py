@@ -101,7 +101,7 @@ class KeyLimits(msgspec.Struct, frozen=True, array_like=True):
 
 
 #: The limits of a log that records none. They are part of the log format.
-DEFAULT_KEY_LIMITS: Final = KeyLimits(32_000_000, 24 * 60 * 60 * 1000)
+DEFAULT_KEY_LIMITS: Final = KeyLimits(40_000_000, 24 * 60 * 60 * 1000)
 
 
 #: The longest read lease in seconds. Every election stops the group's commits for one lease.

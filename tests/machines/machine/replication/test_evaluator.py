@@ -15,6 +15,7 @@ from mosaik.consensus import Accepted, Position, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.keys.table import KeyTable
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
@@ -28,6 +29,7 @@ from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.primitives.session_header import SessionId, stamp, with_effects
+from mosaik.storage.page_file import UnreadablePage
 from tests.planting import Change, edits, returns, skips
 from tests.waiting import turns
 
@@ -312,9 +314,27 @@ async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> Non
     leader.expect("", (0, 0))
 
 
+async def test_unreadable_key_page_discards_what_its_slice_has_run() -> None:
+    leader = Leader()
+    keyed = SessionId(2, 0).header(1, 2, bytes(32))
+    keyed += CommandCodec(leader.machine).encode_checked(Tally.add(2))
+    leader.submit(1, Tally.add(1))
+    leader.evaluator.submit([keyed], Mock(), is_forwarded=False)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(KeyTable, "find", Mock(side_effect=UnreadablePage("corrupt")))
+        leader.step()
+    leader.expect("run 1")
+    leader.step()
+    leader.expect("run 1; run 2; accept 1 at 2")
+
+
 @pytest.mark.parametrize(
     ("scenario", "bug"),
     [
+        (
+            test_unreadable_key_page_discards_what_its_slice_has_run,
+            edits(Evaluator._evaluate, "self._tip = None", "pass"),
+        ),
         (
             test_duplicate_and_gap_are_appended_without_running,
             edits(SessionTable.fork, "self._sessions.values()", "()"),
