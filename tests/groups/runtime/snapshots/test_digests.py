@@ -131,7 +131,7 @@ async def test_member_with_results_cached_as_tokens_is_equal_and_answers_retry(
     for group in groups:
         await group.when().committed().reaches(index)
         await group.snapshot()
-    assert old.keys.export() != new.keys.export()
+    assert [*old.keys.rows()] != [*new.keys.rows()]
     await until(lambda: equal_at(caplog).count(index) == 6 or "differ" in caplog.text)
     assert "differ" not in caplog.text
 
