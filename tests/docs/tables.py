@@ -47,6 +47,8 @@ def _scenario_changes(bug: SimulatedBug) -> str:
         changes.append("`--leases`")
     if bug.witnesses:
         changes.append("`--witnesses`")
+    if bug.keys:
+        changes.append("reused keys")
     if bug.exceptions:
         changes.append("`--exceptions`")
     if len(bug.ignored) > 3:

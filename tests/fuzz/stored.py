@@ -210,6 +210,7 @@ def payloads() -> Iterator[bytes]:
         command,
         wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), command),
         wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, key=bytes(32)), command),
+        wrap(SessionHeader(SessionOp.REPEAT, 7, 1, 1, key=bytes(32))),
         wrap(SessionHeader(SessionOp.CLOSE, 7)),
         wrap(SessionHeader(SessionOp.ACCESS, 0, change=b"\x90")),
     ):

@@ -15,6 +15,7 @@ __all__ = [
     "with_leases",
     "CLIENT_FAULTS",
     "FAULTS",
+    "KEY_PERIODS",
     "RELIABLE",
     "WITNESS_FAULTS",
     "ZONE_FAULTS",
@@ -23,6 +24,7 @@ __all__ = [
     "draw_scenario",
     "with_coordination",
     "with_exceptions",
+    "with_keys",
     "with_machine",
     "with_witnesses",
     "with_zones",
@@ -93,6 +95,8 @@ _OPTIONAL_COORDINATION_FAULTS: Final = (
     *("leadership transfer", "join", "slow leader disk", "change read lease", "learner departure"),
 )
 
+#: The periods of idempotency keys with `Scenario.key_limit`, in seconds. A group begins with the second.
+KEY_PERIODS: Final = (1.0, 2.0, 5.0)
 #: A node count that is larger than any simulated group.
 _ALL_NODES: Final = 99
 
@@ -168,6 +172,8 @@ class Scenario:
         read_lease: The duration that the nodes declare. With 0, only an operator turns leases on.
         witnesses: Run a worker beside each member, whose strong queries carry that member's term.
         zones: One letter for the zone of each node, in the order in which they start. See `with_zones`.
+        key_limit: Reuse idempotency keys that expire within seconds, with this many at most, and purge
+            the group. With 0, keys have their default limits. See `with_keys`.
     """
 
     nodes: int = 3
@@ -199,6 +205,7 @@ class Scenario:
     read_lease: float = 0.0
     witnesses: bool = False
     zones: str = ""
+    key_limit: int = 0
 
     @property
     def has_map(self) -> bool:
@@ -296,7 +303,15 @@ def draw_scenario(
     # This draw has a stream of its own, so that a seed `without_witnesses` makes the same later draws.
     if witnesses or random.Random(copy.copy(rng).random()).random() < 1 / 3:
         drawn = with_witnesses(drawn)
+    key_rng = random.Random(f"keys {copy.copy(rng).random()}")  # So has this one.
+    if key_rng.random() < 1 / 3 and not quorum_loss:
+        drawn = with_keys(drawn, key_rng)
     return with_exceptions(drawn) if has_exceptions else drawn
+
+
+def with_keys(drawn: Scenario, rng: random.Random) -> Scenario:
+    """Add the reuse of keys. With the lower limits, scopes fill up."""
+    return replace(drawn, key_limit=rng.choice((10, 15, 100)))
 
 
 def with_leases(drawn: Scenario, read_lease: float) -> Scenario:
@@ -355,6 +370,7 @@ def with_coordination(drawn: Scenario) -> Scenario:
     return replace(
         drawn,
         coordination=True,
+        key_limit=0,
         exceptions=False,
         faults={**faults, **CLIENT_FAULTS},
         think_seconds=0.4,

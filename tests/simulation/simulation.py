@@ -16,6 +16,7 @@ A run has three phases:
 
 With `Scenario.coordination` the clients are processes of their own, which suffer faults too
 (`workload.coordination`). With `Scenario.machine` the group runs a `Machine` (`workload.box_office`).
+With `Scenario.key_limit`, further callers reuse idempotency keys and purge the group (`workload.keys`).
 
 Safety properties (`checks`) are checked in every phase: after each step of a consensus core, before
 and after each write to disk, and on each response to a client.
@@ -40,6 +41,7 @@ from tests.simulation.workload.box_office import OfficeWorkload
 from tests.simulation.workload.clients import Clients
 from tests.simulation.workload.companion import Companion
 from tests.simulation.workload.coordination import CoordinationWorkload
+from tests.simulation.workload.keys import KeyWorkload
 from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.workload.readers import Readers
 from tests.simulation.workload.sessions import SessionClients
@@ -90,6 +92,7 @@ class Simulation:
         self.clients: Final = Clients(self.world)
         self._coordination: Final = CoordinationWorkload(self.world)
         self._office: Final = OfficeWorkload(self.world)
+        self._keys: Final = KeyWorkload(self.world)
         self._pending: Final = PendingCalls()
         self._sessions: Final = SessionClients(self.world, self.clients, self._pending)
         budget = FaultBudget(self.world)
@@ -145,6 +148,8 @@ class Simulation:
             self._office.start()
         else:
             self.clients.start(scenario.clients)
+        if scenario.key_limit:
+            self._keys.start()
         self.faults.start()
         if scenario.leases:
             Readers(world, self.faults).start()
@@ -169,6 +174,7 @@ class Simulation:
                 node.sync_wall_clock()
             world.run_for(_POLL_SECONDS)
         self._fault_phase_end = world.now
+        self._keys.active = False
 
     def _has_reached_minimums(self) -> bool:
         scenario = self.scenario
@@ -192,6 +198,7 @@ class Simulation:
         require_convergence(self.world)
         self._office.drain()
         self._office.check_log()
+        self._keys.check()
 
     def _run_recovery_phase(self) -> None:
         self.faults.stop()
@@ -215,6 +222,7 @@ class Simulation:
         # A wrong result says more about a bug than a missing one, so it is checked first.
         if self.scenario.upgrades:
             versions.check_commands(self.ledger)
+        self._keys.check()
         self.clients.check_results()
         if quorum_lost:
             self.quorum_loss.check_requests_rejected()

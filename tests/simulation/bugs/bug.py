@@ -37,6 +37,7 @@ class SimulatedBug(Bug):
         machine: Use scenarios with a `Machine`.
         leases: Use scenarios with read leases.
         witnesses: Use scenarios with witnesses. The runs of other bugs have none.
+        keys: Use scenarios that reuse idempotency keys. No other bug runs in one.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -55,6 +56,7 @@ class SimulatedBug(Bug):
     machine: bool
     leases: bool
     witnesses: bool
+    keys: bool
     ignored: frozenset[Property]
 
 
@@ -73,6 +75,7 @@ def bug(
     machine: bool = False,
     leases: bool = False,
     witnesses: bool = False,
+    keys: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `SimulatedBug` for the arguments."""
@@ -97,6 +100,7 @@ def bug(
                 machine=machine,
                 leases=leases,
                 witnesses=witnesses,
+                keys=keys,
                 ignored=frozenset(ignored),
             )
         )

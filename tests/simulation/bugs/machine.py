@@ -202,7 +202,12 @@ def index_misses_a_change_in_place(patch: pytest.MonkeyPatch) -> None:
     skips(Tracker._follow_fields).plant(patch)
 
 
-@machine_bug(Property.ADMITTED_RUN, seeds=3)
+@machine_bug(
+    Property.ADMITTED_RUN,
+    seeds=3,
+    keys=True,
+    scenario=short_machine_run(key_limit=100, seconds=15.0, faults={}),
+)
 def failure_uses_up_its_key(patch: pytest.MonkeyPatch) -> None:
     """A repeat gets the first failure, although every member could apply a new run."""
     edits(Tip._apply_commands, 'self._key = b""', "pass").plant(patch)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+import random
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -18,7 +19,7 @@ from mosaik.errors import MosaikError
 from tests.simulation import Scenario, Simulation, Violation
 from tests.simulation.bugs import BUGS, MIN_COMMANDS, SimulatedBug
 from tests.simulation.runner import scenario_for_seed
-from tests.simulation.scenario import without_witnesses
+from tests.simulation.scenario import with_keys, without_witnesses
 
 __all__ = ["detecting_seed", "record_seed", "recorded_seeds", "scenario"]
 
@@ -66,10 +67,11 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
     )
     if not bug.witnesses:
         drawn = without_witnesses(drawn)
+    drawn = with_keys(drawn, random.Random(seed)) if bug.keys else replace(drawn, key_limit=0)
     if not bug.snapshots:
         drawn = replace(drawn, snapshot_entries=0)
     if not bug.faults and bug.clients is None:
-        return drawn  # what `make simulate` runs, except for the workers
+        return drawn  # what `make simulate` runs, except for the workers and the reuse of keys
     return replace(
         drawn,
         faults={**drawn.faults, **bug.faults},

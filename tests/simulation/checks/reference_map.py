@@ -4,28 +4,33 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.groups.runtime.machine.idempotency import SESSION_MS
+from mosaik.groups.runtime.machine.idempotency import SESSION_MS, limits_after
+from mosaik.groups.runtime.machine.purge_record import Begin, step_codec
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
-from mosaik.primitives.session_header import KEY_SIZE, SessionHeader, SessionOp, unwrap
+from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
+from tests.simulation.checks.reference_keys import Decision, ReferenceKeys, Verdict
 from tests.simulation.checks.versions import newest_record
 
-__all__ = ["ReferenceMap", "ReferenceSessions"]
+__all__ = ["REJECTED_KEY", "ReferenceMap", "ReferenceSessions"]
+
+#: The map's key whose commands are rejected.
+REJECTED_KEY: Final = "rejected"
 
 
 class ReferenceMap:
     """Every state that a map passes through when a committed log is applied to it.
 
     Attributes:
-        results: The result of each applied command, by log index.
+        results: The result of each applied command, by log index. That of a rejection is a tuple.
         positions: The cursor, timestamp in milliseconds, checksum and machine version of each
             applied command.
     """
@@ -35,7 +40,7 @@ class ReferenceMap:
         decode = msgspec.msgpack.Decoder(machine.command_type).decode
         self.results: dict[int, Any] = {}
         self.positions: list[tuple[Cursor, int, int, int]] = []
-        sessions = ReferenceSessions()
+        sessions = self.sessions = ReferenceSessions()
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
         record, metadata = MachineRecord(), SnapshotMetadata()
@@ -44,13 +49,17 @@ class ReferenceMap:
                 if starts_cluster(metadata, entry.index):
                     sessions.start_cluster(entry.time_ms)
                 metadata = advance_metadata(metadata, entry)
+                sessions.keys.change_limits(limits_after(metadata), entry.time_ms)
                 record = newest_record([entry], record)
                 continue
             header, payload = unwrap(entry.payload)
-            if header is not None and not sessions.admit(header, entry.time_ms):
+            if header is not None and not sessions.admit(header, entry.index, entry.time_ms):
                 continue
             self.positions.append((entry.cursor, entry.time_ms, entry.checksum, record.version))
             command: Any = decode(payload)
+            if command.key == REJECTED_KEY:
+                self.results[entry.index] = "Rejected", command.value
+                continue
             apply: Callable[..., Any] = machine.apply
             self.results[entry.index] = apply(command, None)
             value = machine.query(Map.Get(command.key))
@@ -73,20 +82,33 @@ class ReferenceMap:
 
 
 class ReferenceSessions:
-    """A simple session table. A run opens few sessions, so they expire by age and never by count."""
+    """A simple session table. A run opens few sessions, so they expire by age and never by count.
+
+    Attributes:
+        decisions: By log index, that about each command with a key for which its sender still waits.
+        purges: The log index at which each purge began.
+    """
 
     def __init__(self) -> None:
+        self.keys: Final = ReferenceKeys()
+        self.decisions: Final[dict[int, Decision]] = {}
+        self.purges: Final[list[int]] = []
         self._epoch = self._horizon = 0
         #: By session: the epoch at which it began, its last use, and its highest finished number.
         self._sessions: dict[int, tuple[int, int, int]] = {}
-        self._keys: dict[bytes, int] = {}
+        #: By session and sequence number: the decision that has used up that number.
+        self._unanswered: Final = defaultdict[int, dict[int, Decision]](dict)
 
     def start_cluster(self, time_ms: int) -> None:
         self._sessions.clear()
         self._epoch = self._horizon = max(self._epoch + 1, time_ms << 20)
 
-    def admit(self, header: SessionHeader, time_ms: int) -> bool:
-        """Process a session entry. Return whether it is the next command of its session."""
+    def admit(self, header: SessionHeader, index: int, time_ms: int) -> bool:
+        """Process a session entry. Return whether its command is applied."""
+        if header.op is SessionOp.PURGE:
+            if isinstance(step_codec.decode(header.change), Begin):
+                self.purges.append(index)
+            return False
         if header.session not in self._sessions:
             if not self._horizon <= header.epoch <= self._epoch:
                 return False
@@ -102,22 +124,31 @@ class ReferenceSessions:
             if time_ms - last_used > SESSION_MS:
                 del self._sessions[session]
                 self._horizon = max(self._horizon, began + 1)
-        key = header.key[:KEY_SIZE]
-        if key in self._keys and time_ms - self._keys[key] <= SESSION_MS:
-            return False
-        if is_next and header.op is SessionOp.REPEAT:
-            self.take_back(header)
-            return False
-        if is_next and key:
-            self._keys[key] = time_ms
-        return is_next
+        unanswered = self._unanswered[header.session]
+        for sequence in [each for each in unanswered if each < header.first_unanswered]:
+            del unanswered[sequence]
+        if is_command and header.sequence in unanswered:
+            self.decisions[index] = unanswered[header.sequence]
+        if not is_next or not header.key:
+            return is_next
+        decision = self.decisions[index] = self.keys.decide(header, index, time_ms)
+        unanswered[header.sequence] = decision
+        if decision.verdict is Verdict.SEND_AGAIN:
+            self._free_number(header)
+        return decision.verdict is Verdict.NEW
 
-    def take_back(self, header: SessionHeader) -> None:
+    def take_back(self, header: SessionHeader, index: int) -> None:
         """Free the sequence number and the key of the command that was admitted last."""
-        began, last_used, finished = self._sessions[header.session]
-        self._sessions[header.session] = began, last_used, finished - 1
+        self._free_number(header)
         self.release_key(header)
+        self.decisions.pop(index, None)
 
     def release_key(self, header: SessionHeader) -> None:
         """Forget the idempotency key, if any, of the command that was admitted last."""
-        self._keys.pop(header.key[:KEY_SIZE], None)
+        if header.key:
+            self.keys.release_last()
+
+    def _free_number(self, header: SessionHeader) -> None:
+        began, last_used, finished = self._sessions[header.session]
+        self._sessions[header.session] = began, last_used, finished - 1
+        self._unanswered[header.session].pop(header.sequence, None)

@@ -18,6 +18,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
+from mosaik.errors import VersionNotInForce
+from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.primitives.access import access_codec
 from mosaik.primitives.entry import Entry, EntryKind
@@ -28,6 +30,7 @@ from mosaik.primitives.session_header import SessionOp, caller_of, split_effects
 from mosaik.schema.calls.names import NAME_FIELD
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_defaults import ReferenceDefaults
+from tests.simulation.checks.reference_keys import Verdict
 from tests.simulation.checks.reference_map import ReferenceSessions
 from tests.simulation.checks.reference_tasks import ReferenceTasks, is_delivered
 from tests.simulation.checks.release import REMOVABLE, Addition, Release, defaults_of, release_of
@@ -140,6 +143,12 @@ REFUSED: Final = ("VersionNotInForce", 0)
 _MISFIT: Final = ("CommandFailed", 0)
 
 
+def describe_error(error: Exception) -> tuple[str, int]:
+    """Return the outcome of a command that has raised an error."""
+    name = REFUSED[0] if isinstance(error, VersionNotInForce) else type(error).__name__
+    return name, int(str(error).partition("token ")[2] or 0)
+
+
 def is_failure(outcome: Outcome) -> bool:
     """Return True for an error that is no rejection."""
     return isinstance(outcome, tuple) and outcome[0] != "Rejected"
@@ -176,7 +185,7 @@ class ReferenceOffice:
         self.revoked: Final = set[str]()
         self._ledger: Final = ledger
         self._committed: Final = ledger.cluster(cluster_id).committed
-        self._sessions: Final = ReferenceSessions()
+        self.sessions: Final = ReferenceSessions()
         self._metadata = SnapshotMetadata()
         self._state = Contents()
         self._version = 0
@@ -211,10 +220,11 @@ class ReferenceOffice:
 
     def _follow_other(self, entry: Entry[Any]) -> None:
         if starts_cluster(self._metadata, entry.index):
-            self._sessions.start_cluster(entry.time_ms)
+            self.sessions.start_cluster(entry.time_ms)
             if self._metadata.configs[-1][1].volatile:
                 self._state = self._state._replace(revision=(entry.time_ms + 1) * 1000)
         self._metadata = advance_metadata(self._metadata, entry)
+        self.sessions.keys.change_limits(limits_after(self._metadata), entry.time_ms)
         if entry.kind is EntryKind.VERSION:
             while self._version < newest_record([entry]).version:
                 self._version += 1
@@ -256,8 +266,13 @@ class ReferenceOffice:
             self._skip(entry, "revoked caller")
         elif header is not None and header.op is SessionOp.ACCESS:
             self.revoked.update(access_codec.decode(header.change).revoked)
-        elif header is not None and not self._sessions.admit(header, entry.time_ms):
+        elif header is not None and not self.sessions.admit(header, entry.index, entry.time_ms):
             self._skip(entry, "known key" if header.key else "out of sequence")
+            decision = self.sessions.decisions.get(entry.index)
+            is_due = decision is not None and decision.verdict is Verdict.SEND_AGAIN
+            self._ledger.require(not is_due, Property.ADMITTED_RUN, f"{entry} did not run there")
+        elif not payload:
+            self._ledger.fail(Property.ADMITTED_RUN, f"{entry} did not run there")
         elif (command := msgspec.msgpack.decode(payload))[NAME_FIELD] == "@timer":
             self._fire(entry, command["key"])
         elif command[NAME_FIELD].startswith("@"):
@@ -271,7 +286,7 @@ class ReferenceOffice:
                 self._ledger.counts["commands deferred"] += 1
                 detail = f"{entry} was deferred, but its outcome is {outcome}"
                 self._ledger.require(outcome in (REFUSED, _MISFIT), Property.COMMITTED_RUNS, detail)
-                self._sessions.take_back(header)
+                self.sessions.take_back(header, entry.index)
                 return
             earlier = self.outcomes[call.request]
             self._ledger.counts["refusals repeated under a key"] += REFUSED in earlier.values()
@@ -280,7 +295,7 @@ class ReferenceOffice:
             )
             earlier[entry.index] = outcome
             if header is not None and is_failure(outcome):
-                self._sessions.release_key(header)
+                self.sessions.release_key(header)
 
     def _skip(self, entry: Entry[Any], reason: str) -> None:
         self._ledger.counts[f"skipped: {reason}"] += 1

@@ -38,6 +38,8 @@ class Property(StrEnum):
     # Guarantees to clients.
     ACKNOWLEDGED = "Acknowledged Means Committed"
     SESSION_RESULT_KEPT = "Session Keeps Undelivered Results"
+    LOG_DECIDES_KEYS = "Only the Log Decides about a Key"
+    PURGED_STAYS_ERASED = "Repeat Logs No Purged Arguments"
     READ_LINEARIZABLE = "Linearizable Read"
     LEASE_COVERS_COMMITS = "Read Lease Covers Every Commit"
     ANSWERED = "Every Request Is Answered Once"

@@ -82,5 +82,7 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.TASK_RESULT,
         Property.FITTING_CODE_RUNS,
         Property.RECORDED_DEFAULT,
+        Property.LOG_DECIDES_KEYS,
+        Property.PURGED_STAYS_ERASED,
     }
     assert needed <= {which for bug in BUGS for which in bug.detected_by}

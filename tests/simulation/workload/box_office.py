@@ -20,6 +20,7 @@ from mosaik.errors import (
     BatchRejected,
     ClusterLost,
     CommandFailed,
+    Compacted,
     GroupTerminated,
     IdempotencyConflict,
     Offline,
@@ -27,6 +28,8 @@ from mosaik.errors import (
     PermissionDenied,
     QueryOffline,
     Rejected,
+    RejectionUnavailable,
+    ResultUnavailable,
     VersionNotInForce,
 )
 from mosaik.groups import Consistency, Group
@@ -43,6 +46,7 @@ from tests.simulation.checks.reference_office import (
     Call,
     Outcome,
     ReferenceOffice,
+    describe_error,
     is_failure,
 )
 from tests.simulation.checks.release import ALL_ADDITIONS, Addition, Release
@@ -81,6 +85,8 @@ _FINISH_TIMEOUT: Final = 30.0
 _POLL_SECONDS: Final = 0.25
 #: The errors with which a call may fail while there are faults.
 _UNAVAILABLE: Final = (Offline, OutcomeUnknown, QueryOffline, GroupTerminated, ClusterLost)
+#: The errors that tell how a command has ended.
+_OUTCOMES: Final = (Rejected, CommandFailed, VersionNotInForce, ResultUnavailable)
 
 
 class OfficeWorkload:
@@ -200,6 +206,8 @@ class OfficeWorkload:
             results = list((await handle.execute_many(commands)).results)
         except BatchRejected as error:
             results = error.results
+        except ResultUnavailable as error:
+            results = [error] * len(calls)
         except Offline:
             self._promised.update({each.request: None for each in calls})
             raise
@@ -222,7 +230,7 @@ class OfficeWorkload:
             outcomes = [it for each in others for it in self._model.outcomes[each.request].values()]
             is_taken = not all(map(is_failure, outcomes))
             self._world.require(is_taken, Property.COMMITTED_RUNS, f"the key {key} is not taken")
-        except (Rejected, CommandFailed, VersionNotInForce) as error:
+        except _OUTCOMES as error:
             self._check_outcome(handle, call, error)
         else:
             self._check_outcome(handle, call, applied.result, int(applied))
@@ -285,7 +293,7 @@ class OfficeWorkload:
             is_revoked = caller in self._model.revoked
             self._world.require(is_revoked, Property.COMMITTED_RUNS, f"{caller!r} is not revoked")
             self._promised[call.request] = None
-        except (Rejected, CommandFailed, VersionNotInForce) as error:
+        except _OUTCOMES as error:
             self._check_outcome(handle, call, error)
         else:
             self._check_outcome(handle, call, applied.result, int(applied))
@@ -298,10 +306,12 @@ class OfficeWorkload:
         committed = model.outcomes[call.request]
         counts["acknowledged"] += 1
         outcome: Outcome
+        if isinstance(result, ResultUnavailable | RejectionUnavailable):
+            self._check_purged(call, is_applied=isinstance(result, ResultUnavailable))
+            return
         if isinstance(result, Exception):
-            name = REFUSED[0] if isinstance(result, VersionNotInForce) else type(result).__name__
-            counts[f"error: {name}"] += 1
-            outcome = name, int(str(result).partition("token ")[2] or 0)
+            outcome = describe_error(result)
+            counts[f"error: {outcome[0]}"] += 1
         else:
             outcome = result
         self._world.trace(f"request {call.request} -> {outcome}")
@@ -316,6 +326,18 @@ class OfficeWorkload:
         if call.tip is not None and isinstance(outcome, int):
             tip = model.tips[call.request]
             self._world.require(tip == call.tip, Property.COMMITTED_RUNS, f"{call} ran with {tip}")
+
+    def _check_purged(self, call: Call, *, is_applied: bool) -> None:
+        """Require that a call without a result has ended that way. A key may have been refused too."""
+        model = self._model
+        ways = {isinstance(each, int) for each in model.outcomes[call.request].values()}
+        if any(each == call for _, each in self._keyed):
+            ways.add(False)
+        self._world.require(
+            bool(model.sessions.purges) and is_applied in ways,
+            Property.SESSION_RESULT_KEPT,
+            f"{call} has lost its {'result' if is_applied else 'error'}: {model.outcomes[call.request]}",
+        )
 
     # -- queries and watches ------------------------------------------------------------------------
 
@@ -338,7 +360,12 @@ class OfficeWorkload:
             Property.COMMITTED_RUNS,
             f"a query at index {index} saw {contents}; expected {expected}",
         )
-        page = await handle.read_events(EventRequest(since=contents.revision, wait=1.0))
+        try:
+            page = await handle.read_events(EventRequest(since=contents.revision, wait=1.0))
+        except Compacted:
+            if not self._model.sessions.purges:
+                raise
+            return
         for event in page.events:
             world.ledger.counts["events watched"] += 1
             token = self._model.events.get(event.revision)

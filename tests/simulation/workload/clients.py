@@ -280,8 +280,11 @@ class Clients:
                 )
 
     def require_result_kept(self, node: SimNode, error: BaseException) -> None:
-        """Require that a retry got its result. No result of a run is large enough to be dropped."""
-        is_kept = not isinstance(error, ResultUnavailable)
+        """Require that a retry got its result. Only a purge drops the small results of a run."""
+        committed = self._world.ledger.cluster(node.cluster_id).committed
+        is_kept = not isinstance(error, ResultUnavailable) or bool(
+            ReferenceMap(committed).sessions.purges
+        )
         self._world.ledger.require(is_kept, Property.SESSION_RESULT_KEPT, f"{node.name}: {error}")
 
     def on_crashed(self, node: SimNode) -> None:

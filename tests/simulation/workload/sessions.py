@@ -4,8 +4,8 @@ Each node has one such client. Before it sends a command, it saves the command i
 affects. It keeps several commands in flight. After a timeout or a crash, it repeats each unanswered
 command under the same key. Each command must be applied once, and a repeat must get its result.
 
-A jump of the log time or a new cluster may legitimately end a key. Each repeat therefore has a spare
-operation in the history, which is discarded unless that has happened.
+A short period, a jump of the log time or a new cluster may end a key. Each repeat therefore has a
+spare operation in the history, which is discarded unless that has happened.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from mosaik.errors import MosaikError, VersionNotInForce
 from mosaik.groups import Group
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS
 from mosaik.primitives.position import Applied
+from tests.simulation.scenario import KEY_PERIODS
 from tests.simulation.workload.clients import ClientRequest, Clients
 from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.world.node import SimNode
@@ -82,7 +83,8 @@ class SessionClients:
         return committed[-1].time_ms if committed else 0
 
     def _may_have_ended(self, node: SimNode, saved: _Saved) -> bool:
-        is_late = self._log_time(node) - saved.time_ms > SESSION_MS
+        period_ms = 1000 * min(KEY_PERIODS) if self._world.scenario.key_limit else SESSION_MS
+        is_late = self._log_time(node) - saved.time_ms > period_ms
         return is_late or node.cluster_id != saved.cluster_id
 
     def _abandon(self, saved: _Saved) -> None:

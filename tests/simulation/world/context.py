@@ -10,6 +10,7 @@ from zlib import crc32
 
 from tests.simulation.checks import Ledger, Property, Violation
 from tests.simulation.checks.key_value import KeyValueRecord
+from tests.simulation.checks.keys import KeyChecker
 from tests.simulation.checks.reference_office import ReferenceOffice
 from tests.simulation.scenario import Scenario, draw_scenario
 from tests.simulation.world.loop import VirtualLoop
@@ -33,6 +34,8 @@ class RunContext:
         rng: The source of the simulator's own random choices.
         entropy: The source of randomness for the code under test. It is separate from `rng`, so that
             a new draw in the library does not shift the simulator's draws.
+        key_rng: The source of the choices that only a run with `Scenario.key_limit` makes.
+        keys: What replicas and callers have made of idempotency keys in such a run.
         key_value: What the group has done, in a scenario with `Scenario.coordination`.
         addresses: The address of every node, in order of creation.
         synced_files: The content of each open file at its last sync, by descriptor. A power failure
@@ -52,6 +55,8 @@ class RunContext:
         self.entropy: Final = random.Random(self.rng.random())
         self.scheduler: Final = Scheduler()
         self.ledger: Final = Ledger(ignored)
+        self.key_rng: Final = random.Random(f"keys {seed}")
+        self.keys: Final = KeyChecker(self.ledger)
         has_drift = "clock drift" in self.scenario.faults or self.scenario.leases
         max_clock_rate = self.scenario.clock_rates[1] if has_drift else 1.0
         self.key_value: Final = KeyValueRecord(self.require, max_clock_rate)

@@ -8,8 +8,10 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik.errors import Rejected
 from mosaik.machines import ApplyContext, Map
 from mosaik.state_machine.protocol.state_machine import Internals
+from tests.simulation.checks.reference_map import REJECTED_KEY
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
 
@@ -48,6 +50,8 @@ class RecordingMap(Map[str, int]):
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
         self.contexts.append(context)
+        if command.key == REJECTED_KEY:
+            raise Rejected(f"token {command.value}")
         if command.key == FLAWED_KEY and command.value > self.fixed_through:
             for key in "abcd":
                 super().apply(Map.Insert(key, -1), context)

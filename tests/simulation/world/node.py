@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -31,6 +32,7 @@ from tests.simulation.checks import MonitoredNode, PlainStore, Property
 from tests.simulation.checks.release import Addition, Release
 from tests.simulation.checks.results import MachineState
 from tests.simulation.checks.versions import newest_record, release_in_force, required_version
+from tests.simulation.scenario import KEY_PERIODS
 from tests.simulation.world.box_office import office_of
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.disk import SimDisk
@@ -398,7 +400,7 @@ class SimNode(MonitoredNode):
         scenario = self._context.scenario
         is_manual = scenario.upgrades and self._context.rng.random() < _MANUAL_UPGRADE_RATE
         self.auto_upgrade = not is_manual
-        return ConsensusConfig(
+        config = ConsensusConfig(
             heartbeat_interval=0.2,
             election_timeout=0.7,
             election_timeout_jitter=0.3,
@@ -411,6 +413,11 @@ class SimNode(MonitoredNode):
             dead_voter_timeout=6.0,
             leadership=Observer() if self.observer else None,
             auto_upgrade=self.auto_upgrade,
+        )
+        if not scenario.key_limit:
+            return config
+        return replace(
+            config, idempotency_period=KEY_PERIODS[1], max_idempotency_keys=scenario.key_limit
         )
 
     def _on_terminated(self, loop: VirtualLoop, _: object) -> None:

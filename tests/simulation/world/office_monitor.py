@@ -87,7 +87,6 @@ class OfficeMonitor:
             # Each access to a row reads the simulated clock, and so takes far longer than a real one.
             (tip, "_SLICE_SECONDS", rng.choice((0.02, 0.08))),
             (tip, "_SLICE_FRACTION", 1.0),
-            (tip, "_COPIED_PER_TURN", 8),
             (tip, "_REFORK_BYTES", 2000),
             (evaluator, "MAX_UNAPPLIED_BYTES", rng.choice((300, 1000, 100_000))),
             (parts, "_PART_BYTES", 50),
@@ -161,7 +160,9 @@ def _state(rows: Rows, revision: int, version: int, sessions: SessionTable, time
         "version": version,
         # The tip has no results, and each replica has its own budget for those of keys.
         "sessions": [
-            replace(row, indices=[], results=[], size=0) if isinstance(row, Session) else row
+            replace(row, indices=[], results=[], size=0, dropped=b"")
+            if isinstance(row, Session)
+            else row
             for row in sessions.export().rows
         ],
         "keys": replicated(sessions.keys, time_ms),

@@ -32,6 +32,7 @@ from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport import multiplex
 from tests.simulation.world.context import RunContext
+from tests.simulation.world.key_monitor import key_patches
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.office_monitor import OfficeMonitor
 
@@ -126,6 +127,8 @@ def patch_system(
         patches += OfficeMonitor(context).patches()
     if context.scenario.witnesses:
         patches.append((router, "_CARRY", _CARRY_SECONDS))
+    if context.scenario.key_limit:
+        patches += key_patches(context)
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
     random_state, disabled_level = random.getstate(), logging.root.manager.disable
     workers = dict(writer.workers)
