@@ -213,7 +213,9 @@ async def outcome(rows: list[Any], round_rows: int, *, is_packed: bool) -> tuple
                 try:
                     seen.append(
                         await client.execute_each(
-                            rows, skip=skip, on_rejected=lambda *it: seen.append(repr(it))
+                            rows,
+                            skip=skip,
+                            on_rejected=lambda row, it: seen.append((row, repr(it))),
                         )
                     )
                     break

@@ -6,7 +6,7 @@ import asyncio
 import pickle
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import assert_type
+from typing import Any, assert_type
 
 import msgspec
 
@@ -86,7 +86,8 @@ class Tally(Machine, name="tally"):
 
 
 async def test_commands_of_an_import_have_an_index_each(tmp_path: Path) -> None:
-    store, rows = Audited(), [Tally.add(amount) for amount in range(40)]
+    store: Any = Audited()
+    rows = [Tally.add(amount) for amount in range(40)]
     async with Network("test", data_dir=tmp_path) as network:
         builder = network.groups().with_key(GroupKey.generate())
         builder = builder.with_consensus_config(fast(bootstrap_expect=1))
