@@ -238,6 +238,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         1,
         _campaign("backups"),
     ),
+    "keys": SoakPart("a million idempotency keys through faults", 1, _campaign("keys")),
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted",
         20,

@@ -82,7 +82,7 @@ class Groups:
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
-        self._result_budget = ResultBudget(node.data_dir)
+        self._result_budget = ResultBudget()
         self._peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._mover = LeaderMover(self._active.values)

@@ -503,7 +503,9 @@ class RunningGroup:
             return
         rows, data_dir = self._row_storage, self.node.data_dir
         wants_rows = rows.kind == "file" and self.host.kind.paging is not None
-        if root := await choose_directory(self.port, data_dir, opened, wants_rows=wants_rows):
+        root = await choose_directory(self.port, data_dir, opened, wants_rows=wants_rows)
+        if root is not None and data_dir is not None:
+            await self._result_budget.join(self.host.applier.sessions.store, data_dir)
             self.page_files = PageFiles(
                 self.port,
                 self.host,

@@ -95,7 +95,9 @@ async def choose_directory(
 
 
 class PageFiles:
-    """The directories of one group below ``root``. ``reopen`` reports a failure of storage.
+    """The directories of one group below ``root``. It has joined the ``budget``.
+
+    ``reopen`` reports a failure of storage.
 
     Attributes:
         file: The page file in use, which need not exist yet.
@@ -223,7 +225,6 @@ class PageFiles:
 
     async def open(self, opened: OpenedLog) -> None:
         """Find a checkpoint from which the log continues, or delete what the last run has left."""
-        await self._budget.join(self._applier.sessions.store)
         directories: list[Path] = []
         try:
             if len(directories := await self._directories()) == 1:

@@ -23,18 +23,19 @@ _MEASURE_INTERVAL: Final = 10.0
 
 
 class ResultBudget:
-    """Sets the ``file_budget`` of each group that has a page file below ``data_dir``."""
+    """Sets the ``file_budget`` of each group that may have a page file."""
 
-    def __init__(self, data_dir: Path | None) -> None:
-        self._data_dir: Final = data_dir
+    def __init__(self) -> None:
+        self._data_dir = Path()
         #: The bytes for all groups. It stays at this if the volume does not tell its size.
         self._total = MEMORY_BUDGET
         self._measured_at = -inf
         self._used: Final[dict[PageStore, int]] = {}
 
-    async def join(self, store: PageStore) -> None:
+    async def join(self, store: PageStore, data_dir: Path) -> None:
         """Give a starting group its budget, before it loads any results."""
         if not self._used:
+            self._data_dir = data_dir
             self._measured_at = time.monotonic()
             await run_io(self._data_dir, self._measure)
         self._used[store] = 0
@@ -56,7 +57,6 @@ class ResultBudget:
         self._divide()
 
     def _measure(self) -> None:
-        assert self._data_dir is not None
         with suppress(OSError):
             self._total = (
                 int(shutil.disk_usage(self._data_dir).total * _VOLUME_SHARE) or self._total

@@ -21,10 +21,10 @@ def volume(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 @pytest.mark.usefixtures("volume")
 async def test_group_gets_what_others_leave_and_at_least_an_equal_part(tmp_path: Path) -> None:
-    budget, stores = ResultBudget(tmp_path), [PageStore() for _ in range(3)]
+    budget, stores = ResultBudget(), [PageStore() for _ in range(3)]
     busy, other, _idle = stores
     for store in stores:
-        await budget.join(store)
+        await budget.join(store, tmp_path)
     budget.update(busy, 900)
     assert [each.file_budget for each in stores] == [1000, 500, 500]
     budget.update(other, 200)
@@ -37,8 +37,8 @@ async def test_budget_follows_a_volume_that_grows(
     tmp_path: Path, volume: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(result_budget, "_MEASURE_INTERVAL", -1)
-    budget, store = ResultBudget(tmp_path), PageStore()
-    await budget.join(store)
+    budget, store = ResultBudget(), PageStore()
+    await budget.join(store, tmp_path)
     volume.return_value.total *= 2
     budget.update(store, 1)
     await until(lambda: store.file_budget == 2000)
@@ -48,5 +48,5 @@ async def test_volume_of_unknown_size_leaves_the_budget_of_memory(
     tmp_path: Path, volume: Mock
 ) -> None:
     volume.side_effect = OSError
-    await ResultBudget(tmp_path).join(store := PageStore())
+    await ResultBudget().join(store := PageStore(), tmp_path)
     assert store.file_budget == MEMORY_BUDGET
