@@ -5,7 +5,8 @@ scope as the secret. The two modes are separate domains, so no text equals a pai
 parts, so two different pairs never become one. These hashes are part of the log format.
 """
 
-from typing import Final, TypeAlias
+from collections.abc import Sequence
+from typing import Final, TypeAlias, cast
 from uuid import UUID
 
 from blake3 import blake3
@@ -31,14 +32,13 @@ def hash_key(key: object) -> bytes:
     """Return the hash of an `IdempotencyKey` and that of its scope, or raise `InvalidIdempotencyKey`."""
     if not isinstance(key, tuple | list):  # JSON turns a pair into a list.
         return blake3(_encode(key, "key")).digest(KEY_SIZE) + NO_SCOPE
-    match key:
-        case (scope, within):
-            secret = blake3(_encode(scope, "scope")).digest()
-            return blake3(_encode(within, "key"), key=secret).digest(KEY_SIZE) + secret[:SCOPE_SIZE]
-        case _:
-            raise InvalidIdempotencyKey(
-                "idempotency_key must be a key or the pair (scope, key). Join further parts into one of these"
-            )
+    parts = cast("Sequence[object]", key)
+    if len(parts) != 2:
+        raise InvalidIdempotencyKey(
+            "idempotency_key must be a key or the pair (scope, key). Join further parts into one of these"
+        )
+    secret = blake3(_encode(parts[0], "scope")).digest()
+    return blake3(_encode(parts[1], "key"), key=secret).digest(KEY_SIZE) + secret[:SCOPE_SIZE]
 
 
 def _encode(part: object, name: str) -> bytes:
