@@ -25,7 +25,7 @@ from mosaik.groups.status.reports import GroupReport
 from mosaik.testing import Cluster, ClusterNode
 from tests.docs.pages import ROOT
 from tests.groups.runtime.snapshots.paged_shop import flip_bits
-from tests.processes.keys.machine import Meter
+from tests.processes.keys.machine import Entry, Meter
 
 T = TypeVar("T")
 
@@ -59,8 +59,9 @@ class _Run:
                 self.counts["retries"] += 1
                 await asyncio.sleep(0.1)
             else:
-                assert outcome.result.event_id == key, f"key {number} got {outcome.result}"
-                return hash(tuple(vars(outcome.result).values())) or 1
+                entry: Entry = outcome.result
+                assert entry.event_id == key, f"key {number} got {entry}"
+                return hash(entry.model_dump_json()) or 1
 
     async def repeat(self) -> None:
         number = self.random.randrange(len(self.results))

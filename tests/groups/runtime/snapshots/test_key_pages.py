@@ -425,7 +425,8 @@ async def test_restored_backup_has_the_keys_and_their_results(node: Node) -> Non
 async def test_status_warns_before_a_result_is_dropped_and_while_one_is(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: Mock(total=600_000, free=1 << 40))
+    volume = Mock(total=600_000, free=1 << 40)
+    monkeypatch.setattr(shutil, "disk_usage", Mock(return_value=volume))
     await node.start()
     assert (await node.group.inspect()).idempotency_result_budget_bytes == 60_000
     while not await node.problems():
