@@ -215,7 +215,7 @@ async def test_purge_under_load_erases_value_and_fails_no_command(
     await nodes.store_and_delete()
     places = {"/".join(each.split("/")[:2]) for each in holders(nodes.directory)}
     assert len(places) > 2 * len(backends)
-    assert "sqlite/rows" in places
+    assert "sqlite/pages" in places
     assert await first_event(group) == MARK
     take_turn, turns = Purger._take_turn, list[str]()
 
@@ -242,6 +242,7 @@ async def test_purge_under_load_erases_value_and_fails_no_command(
             await each.execute(People.put(MARK), idempotency_key="first")
         assert await each.query(People.totals()) == (len(results), 300)
         assert not each._running.activity.counters.store_failures
+    assert not holders(nodes.directory)  # The repeats have not written their argument again.
 
 
 @pytest.mark.slow

@@ -62,10 +62,20 @@ class Add(Struct):
 
 
 class PlainNames(StateMachine[Add, None, tuple[int, str]]):
-    add = command_type = Add
-    query_type = type(None)
-    result_type = tuple[int, str]
+    add = Add
     count = 0
+
+    @property
+    def command_type(self) -> Any:
+        return Add
+
+    @property
+    def query_type(self) -> Any:
+        return type(None)
+
+    @property
+    def result_type(self) -> Any:
+        return tuple[int, str]
 
     def signature(self) -> Digest:
         return Digest("names")
@@ -166,6 +176,20 @@ def test_resend_in_a_session_after_a_purge_logs_no_argument(kind: Any, name: str
         assert type(task.exception()) is (Rejected if name == REFUSED else type(None))
 
 
+def test_resent_batch_is_logged_without_its_arguments() -> None:
+    with simulated(PlainNames) as cluster:
+        node = cluster.followers[0]
+        with lagging(cluster, node):
+            heal = deafen(cluster, node)
+            batch = start(cluster, node, lambda it: it.execute_many([Add(MARK)] * 3, timeout=60))
+            cluster.run_for(3)
+            heal()
+            log = cluster.world.ledger.cluster(node.cluster_id).committed
+            cluster.run_until(lambda: sum(each.session is not None for each in log) >= 6)
+        assert cluster.finish(batch).results == [(1, MARK), (2, MARK), (3, MARK)]
+        assert count_marked(cluster) == 3
+
+
 def _repeat_at_a_lagging_leader(kind: Any, *, is_new: bool) -> int:
     """Return how many entries hold an argument whose first use and purge the leader has not applied."""
     with simulated(kind) as cluster:
@@ -234,7 +258,11 @@ async def test_command_whose_key_expires_on_the_way_is_sent_again_and_applied_on
     is_client: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guesses = [True, True]
-    monkeypatch.setattr(RepeatFilter, "_is_repeat", lambda *_: guesses and guesses.pop())
+
+    def guess(*_: object) -> bool:
+        return bool(guesses) and guesses.pop()
+
+    monkeypatch.setattr(RepeatFilter, "_is_repeat", guess)
     async with member(PlainNames()) as node, node.client(PlainNames()) as client:
         handle: Any = client if is_client else node.group
         calls = [handle.execute(Add(name), idempotency_key=name) for name in "abc"]

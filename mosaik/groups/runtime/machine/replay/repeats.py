@@ -112,12 +112,14 @@ class RepeatFilter:
         """Pass a batch to the core. Return False if it must wait."""
         payloads, reply = list(batch.payloads), batch.reply
         at = 0
-        while (at := self._skip_new(payloads, at)) < len(payloads):
+        while at < len(payloads):
+            if at + 1 < len(payloads) and (count := self._count_new(payloads, at)):
+                at += count
+                continue
             header, _ = unwrap(payloads[at])
-            assert header is not None
-            if header.op is SessionOp.PURGE:
+            if header is not None and header.op is SessionOp.PURGE:
                 reply = partial(self._on_purge_step, batch.reply)
-            elif header.op is SessionOp.COMMAND:
+            elif header is not None and header.op is SessionOp.COMMAND:
                 if self._must_wait(header):
                     return False
                 if self._is_repeat(header):
@@ -127,19 +129,16 @@ class RepeatFilter:
         self._port.inbox.append(Submit(token, payloads, is_forwarded=batch.is_forwarded))
         return True
 
-    def _skip_new(self, payloads: list[bytes], start: int) -> int:
-        """Return the position of the next payload that needs a look of its own. Nearly none does."""
-        while start < len(payloads) and not has_key(payloads[start]):
-            rest, stamp = payloads[start:], stamp_of(payloads[start])
-            count = count_without_session(rest, stamp)
-            if not count and self._is_restored():
-                awaits, runs = self._applier.sessions.awaits, session_runs(rest, stamp)
-                new = takewhile(lambda run: awaits(run.session, run.sequence), runs)  # noqa: B023
-                count = sum([run.count for run in new])
-            if not count:
-                break
-            start += count
-        return start
+    def _count_new(self, payloads: list[bytes], start: int) -> int:
+        """Return how many payloads from ``start`` on are no repeats, as far as a look at their runs tells."""
+        if has_key(payloads[start]):
+            return 0
+        rest, stamp = payloads[start:], stamp_of(payloads[start])
+        if (count := count_without_session(rest, stamp)) or not self._is_restored():
+            return count
+        awaits, runs = self._applier.sessions.awaits, session_runs(rest, stamp)
+        new = takewhile(lambda run: awaits(run.session, run.sequence), runs)
+        return sum([run.count for run in new])
 
     def _is_restored(self) -> bool:
         view, applier = self._port.view, self._applier
@@ -155,9 +154,9 @@ class RepeatFilter:
         return not self._is_restored() or (bool(header.key) and is_behind)
 
     def _is_repeat(self, header: SessionHeader) -> bool:
-        core = self._port.core
-        estimate_ms = 0 if core is None else core.log_time(self._clock()) - _MARGIN_MS
-        time_ms = self._applier.context_at(estimate_ms).time_ms
+        core, time_ms = self._port.core, 0
+        if header.key and core is not None:
+            time_ms = self._applier.context_at(core.log_time(self._clock()) - _MARGIN_MS).time_ms
         try:
             return self._applier.sessions.is_repeat(header, time_ms)
         except UnreadablePage:
