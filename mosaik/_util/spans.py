@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
+from mosaik._util.interruptions import reraise_interruption
 from mosaik._util.logging import RateLimitedLog
 from mosaik._version import __version__
 
@@ -48,6 +49,7 @@ class _Contained:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         if error is None or isinstance(error, KeyboardInterrupt | SystemExit):
             return False
+        reraise_interruption(error)
         _limited_log.warning("OpenTelemetry raised, so a span is missing", exc_info=True)
         return True
 
@@ -62,7 +64,8 @@ def has_span() -> bool:
     try:
         context = sys.modules["opentelemetry.context"].get_current()
         return bool(context and sys.modules[_API].get_current_span().get_span_context().is_valid)
-    except Exception:  # noqa: BLE001 - the span is the application's, or a thread is still importing the API
+    except Exception as error:  # noqa: BLE001 - the span is the application's, or the API is being imported
+        reraise_interruption(error)
         return False
 
 

@@ -6,9 +6,10 @@ import asyncio
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
-from typing import Any, Final, Generic, Self, TypeVar, overload
+from functools import wraps
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast, overload
 
 from mosaik import coordination as aio
 from mosaik._system.gevent import caller_liveness
@@ -20,11 +21,14 @@ from mosaik.blocking.loop import current
 from mosaik.coordination.target import MEMBER_TIMEOUT
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.errors import LeaseLost
+from mosaik.groups.results import Consistency
 from mosaik.state_machine.protocol.events import Event
 
 A = TypeVar("A")
 L = TypeVar("L", bound=aio.Lease)
+T = TypeVar("T")
 V = TypeVar("V")
+P = ParamSpec("P")
 
 #: Seconds that a release waits for a loop that does not run. The lease then expires by itself.
 _RELEASE_WAIT: Final = 2.0
@@ -250,17 +254,49 @@ def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Lim
     return call(handle, work, undo=lambda lease: lease.release(), limit=limit)
 
 
+class _CallersKV(aio.KV):
+    """The reads of `mosaik.coordination.KV` on the caller's thread. It is its own target, which blocks."""
+
+    def __init__(self, client: Client[Any, Any, Any]) -> None:
+        self._target = cast("aio.Target", self)
+        self._client: Final = client
+
+    async def query(self, request: object, consistency: Consistency = Consistency.STRONG) -> Any:
+        return self._client.query(request, consistency)
+
+
+def _queries(
+    method: Callable[Concatenate[aio.KV, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[KV, P], T]:
+    """Do `waits` for a method that awaits only queries. Those of a client may stay on this thread."""
+    on_loop = waits(method, query_failure)
+
+    def blocking(self: KV, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        if (on_caller := self._on_caller) is None:  # pyright: ignore[reportPrivateUsage]
+            return on_loop(self, *args, **kwargs)
+        steps = method(on_caller, *args, **kwargs)
+        try:
+            while True:
+                steps.send(None)  # It is suspended only by `asyncio.sleep(0)`, which needs no loop.
+        except StopIteration as finished:
+            result: T = finished.value
+            return result
+
+    return wraps(method)(blocking)
+
+
 class KV(_OnTarget[aio.KV]):
     """The keys and values of a blocking `Client` or `Group`; see `mosaik.coordination.KV`."""
 
     def __init__(self, target: Target) -> None:
         super().__init__(target, aio.KV)
+        self._on_caller: Final = _CallersKV(target) if isinstance(target, Client) else None
 
-    get = waits(aio.KV.get, query_failure)
-    read = waits(aio.KV.read, query_failure)
-    count = waits(aio.KV.count, query_failure)
-    page = waits(aio.KV.page, query_failure)
-    revision = waits(aio.KV.revision, query_failure)
+    get = _queries(aio.KV.get)
+    read = _queries(aio.KV.read)
+    count = _queries(aio.KV.count)
+    page = _queries(aio.KV.page)
+    revision = _queries(aio.KV.revision)
     delete = waits(aio.KV.delete, write_failure)
     delete_prefix = waits(aio.KV.delete_prefix, write_failure)
     transaction = waits(aio.KV.transaction, write_failure)

@@ -27,12 +27,14 @@ import _thread
 import asyncio
 import logging
 import time
+import weakref
 from contextlib import suppress
 from itertools import count
 from math import inf
 from typing import Any, Final, NamedTuple
 
 from mosaik._system.gevent import unpatched
+from mosaik._util.interruptions import reraise_interruption
 from mosaik.client.calls import Read
 from mosaik.client.connection import Connection, Credentials, connect_directly
 from mosaik.client.dispatcher import Dispatcher
@@ -50,6 +52,7 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.results import Pending, QueryResultAt
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Index
+from mosaik.state_machine.values.result_codec import is_error
 from mosaik.transport.contract import Transport
 from mosaik.transport.direct import DirectLink
 from mosaik.transport.tls import TlsTransport
@@ -99,6 +102,9 @@ class _DirectConnection:
         self._ids = count()
         self._frames: list[bytes | memoryview] = []
         self.lanes: Final = Lanes(link, self._frames.append, time.monotonic)
+        # Only then is it certain that no thread uses the descriptor. A `__del__` could come after the
+        # socket's own, which warns, if the traceback of an interruption has put both in a cycle.
+        weakref.finalize(self, link.release).atexit = False
 
     def exchange(self, read: Read, dispatcher: Dispatcher, deadline: float) -> Reply | None:
         """Send a query and return its reply, or None if the connection must not be used again."""
@@ -111,7 +117,8 @@ class _DirectConnection:
                 if timeout <= 0 or not self.link.pump(timeout):
                     return None
             replies = replies_codec.decode(frames.pop(0))
-        except (LinkClosed, ProtocolViolation, CodecError):
+        except (LinkClosed, ProtocolViolation, CodecError) as error:
+            reraise_interruption(error)
             return None
         if frames or replies.status or replies.record or replies.cluster != frame.cluster:
             return None
@@ -124,9 +131,6 @@ class _DirectConnection:
     def decode(self, read: Read, reply: Reply) -> Any:
         items, queries = (reply.data,), (read.query,)
         return self._outcomes.decode_results(items, queries, self._may_have_new_literals)[0]
-
-    def __del__(self) -> None:
-        self.link.release()  # Only now is it certain that no thread uses the descriptor.
 
 
 class DirectReads:
@@ -168,7 +172,7 @@ class DirectReads:
         if reply is None:
             return Unfinished(time.monotonic() - started)
         try:
-            if reply.outcome is _RESULT:
+            if reply.outcome is _RESULT and not is_error(reply.data):
                 result = direct.decode(read, reply)
                 if not isinstance(result, MosaikError):
                     return QueryResultAt(result, Index(reply.index)) if read.with_index else result

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Iterable
 from functools import partial
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -66,7 +65,7 @@ class KV:
     """
 
     def __init__(self, target: Target) -> None:
-        self._target: Final = check_target(target)
+        self._target = check_target(target)
 
     async def get(self, key: str, *, revision: int = 0) -> Item | None:
         """Return a key's item, or None if it does not exist. Pass a ``revision`` to read the past."""

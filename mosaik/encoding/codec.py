@@ -19,6 +19,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 from msgspec import Raw, inspect
 
+from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.annotations import check_since, class_in
 from mosaik.encoding.canonical import (
     encode_canonical,
@@ -466,8 +467,8 @@ class Codec(Generic[T]):
                     if self._unknown is not None:
                         self._require_known_fields(received, encoded, self._unknown)
                     return encoded
-        except Exception:  # noqa: BLE001, S110 - the calls below describe the error
-            pass
+        except Exception as error:  # noqa: BLE001 - the calls below describe the error
+            reraise_interruption(error)
         encoded = self.encode(value)
         self.validate((value,), (encoded,))
         return encoded

@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.records import DICTS, is_object_class, post_init_of
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_classes import is_text_class
@@ -88,7 +89,8 @@ def equal(sent: Any, received: Any) -> bool:
     """Return True if two values compare equal, and False if they differ or cannot be compared."""
     try:
         return bool(sent == received)
-    except Exception:  # noqa: BLE001 - Decimal("sNaN") raises, and so may a user's __eq__
+    except Exception as error:  # noqa: BLE001 - Decimal("sNaN") raises, and so may a user's __eq__
+        reraise_interruption(error)
         return False
 
 

@@ -33,6 +33,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from mosaik._util.interruptions import reraise_interruption
 from mosaik.primitives.testimony import Testimony
 
 _logger: Final = logging.getLogger("mosaik.groups")
@@ -108,7 +109,7 @@ class WitnessReader:
             evidence = file.read()
             if file.is_locked():
                 return evidence
-        except OSError:
-            pass
+        except OSError as error:
+            reraise_interruption(error)
         self._file = None  # The next frame looks for a newer file.
         return b""

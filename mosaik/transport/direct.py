@@ -78,7 +78,7 @@ class TlsSocket:
             self._tls.write(whole_frame)
             self.socket.sendall(self._outgoing.read())
         except OSError as error:
-            raise _translate(error) from None
+            raise _lost(error) from error
 
     def read(self) -> None:
         """Decrypt what has arrived."""
@@ -91,7 +91,7 @@ class TlsSocket:
         except ssl.SSLWantReadError:
             pass
         except OSError as error:
-            raise _translate(error) from None
+            raise _lost(error) from error
 
     def _receive(self) -> None:
         try:
@@ -162,7 +162,5 @@ class DirectLink(BaseLink):
         self._stream.socket.close()
 
 
-def _translate(error: OSError) -> Exception:
-    if error.errno is None:  # It is from a signal handler, such as the `TimeoutError` of an alarm.
-        return error
+def _lost(error: OSError) -> LinkClosed:
     return LinkClosed(CloseReason.UNEXPECTED_CLOSE, f"the connection was lost: {error}")

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import signal
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +17,7 @@ import pytest
 import mosaik
 from mosaik import Consistency, Machine, PermissionDenied, QueryOffline, Rejected, command, query
 from mosaik._system.sockets import Readability
-from mosaik.blocking import Client, Group, Network
+from mosaik.blocking import KV, Client, Group, Network
 from mosaik.blocking.handle import read
 from mosaik.blocking.loop import LoopThread
 from mosaik.client import direct
@@ -23,6 +26,8 @@ from mosaik.config import ClientsSection, Config
 from mosaik.errors import ConfigError, GroupError, GroupTerminated
 from mosaik.groups.clients.connection import ClientConnection
 from mosaik.groups.clients.wire import Replies, replies_codec
+from mosaik.groups.witness import WitnessReader
+from mosaik.machines.key_value import GetRevision, KeyValueRejected, Range
 from mosaik.primitives.machine_record import MachineRecord
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
 
@@ -185,6 +190,70 @@ def test_reply_to_an_interrupted_query_does_not_reach_the_next(
     assert reader.query(Echo.repeat("second")) == "second"
     open_direct(reader, Echo.one())
     assert reader.query(Echo.repeat("third")) == "third"
+
+
+class TimeLimit(TimeoutError):
+    """Is an `OSError` too, which the code for sockets and files catches."""
+
+
+def is_interrupted_at(step: int, work: Callable[[], object]) -> bool:
+    """Raise `TimeLimit` from a signal handler at the start of a function. Return False if there are fewer."""
+    steps, raised = count(), list[TimeLimit]()
+
+    def handler(*_: object) -> None:
+        raised.append(TimeLimit())
+        raise raised[0]
+
+    def on_event(_frame: object, event: str, _argument: object) -> None:
+        if event == "call" and next(steps) == step:
+            signal.raise_signal(signal.SIGINT)
+
+    previous, caught = signal.signal(signal.SIGINT, handler), list[TimeLimit]()
+    gc.disable()  # Python ignores the exceptions of a finalizer.
+    try:
+        sys.setprofile(on_event)
+        work()
+    except TimeLimit as error:
+        caught.append(error)
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+        signal.signal(signal.SIGINT, previous)
+    assert caught == raised
+    return bool(raised)
+
+
+def test_exception_of_a_signal_handler_reaches_the_caller_from_any_function(
+    reader: AnyClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class NoFiles:
+        def open(self, _name: str) -> None:
+            raise FileNotFoundError
+
+    files: Any = NoFiles()
+    dispatcher = read(reader, mosaik.Client[Any, Any, Any]._dispatcher)
+    monkeypatch.setattr(dispatcher, "witness", WitnessReader(files))
+    step = 0
+    while is_interrupted_at(step, lambda: reader.query(Echo.repeat("text"))):
+        open_direct(reader, Echo.repeat("other"))
+        step += 1
+    assert step > 20
+
+
+def test_reads_of_kv_stay_on_their_thread(
+    client: AnyClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kv, value = KV(client), bytes(200_000)
+    revisions = [kv.put(f"direct/{number}", value) for number in range(3)]
+    open_direct(client, GetRevision())
+    hops = record_hops(monkeypatch)
+    assert kv.get("direct/1", revision=revisions[0]) is None
+    assert kv.get("direct/0") == kv.page("direct/").items[0]
+    assert [it.value for it in kv.read(Range.prefix("direct/")).items] == [value] * 3
+    assert (kv.count("direct/"), kv.revision()) == (3, revisions[-1])
+    assert not hops
+    with pytest.raises(KeyValueRejected):
+        kv.get("direct/0", revision=revisions[-1] + 1)
 
 
 def test_query_within_a_signal_handler_gets_its_own_reply(

@@ -6,6 +6,7 @@ from itertools import chain, repeat
 from typing import Any, Final, cast
 
 from mosaik import errors
+from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
@@ -100,6 +101,7 @@ class OutcomeCodec:
                 else:
                     results.append(returned.read_result(item, request))
             except CodecError as error:
+                reraise_interruption(error)
                 cls = UnreadableRejection if is_error(item) else CodecError
                 results.append(cls(f"the client cannot decode the result: {error}. {_REMEDY}"))
         return list(map(self._mark, results, requests)) if may_have_new_literals else results

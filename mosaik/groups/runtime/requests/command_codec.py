@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.encoding.type_info import bounded_structs, has_bounded_depth
@@ -63,8 +64,8 @@ class CommandCodec:
             payload = self._codec.encode_checked(command)
             if type(command) in self._bounded or not self._is_too_deep(payload):
                 return payload
-        except CodecError:
-            pass  # The calls below describe the error.
+        except CodecError as error:  # The calls below describe it.
+            reraise_interruption(error)
         payloads = self.encode((command,))
         self.validate((command,), payloads)
         return payloads[0]
