@@ -40,7 +40,9 @@ def measure(storage: str, keys: int, wrapper: Sequence[str] = ()) -> dict[str, f
     def step(name: str, directory: Path) -> dict[str, float]:
         program = sys.executable, "-m", "bench.keys.member"
         arguments = name, str(directory), storage, str(keys)
-        return json.loads(subprocess.check_output([*wrapper, *program, *arguments]))
+        output = subprocess.check_output([*wrapper, *program, *arguments])
+        figures: dict[str, float] = json.loads(output)
+        return figures
 
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         full, empty = Path(name, "full"), Path(name, "empty")

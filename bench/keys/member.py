@@ -76,8 +76,8 @@ async def _member(directory: Path, storage: str) -> AsyncGenerator[_Group]:
     config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, max_idempotency_keys=limit)
     async with Network("keys", data_dir=directory) as network:
         builder = network.groups().with_key(GroupKey.from_secret(bytes(range(32))))
-        builder = builder.with_consensus_config(config).with_state_machine(Meter())
-        async with builder.with_log_storage(storage).join() as group:
+        meter = builder.with_consensus_config(config).with_state_machine(Meter())
+        async with meter.with_log_storage(storage).join() as group:
             await group.when().online()
             await _record(group, -time.time_ns())
             yield group

@@ -149,7 +149,7 @@ async def test_worker_beside_a_follower_reads_without_a_round(
     async with three_hosts(tmp_path) as hosts:
         worker = await hosts.worker(hosts.followers[0])
         returns(read_index.on_read, None).plant(monkeypatch)
-        assert await asyncio.gather(worker.query(VALUE), worker.query(VALUE)) == [1, 1]
+        assert [*await asyncio.gather(worker.query(VALUE), worker.query(VALUE))] == [1, 1]
         await hosts.followers[1].group.execute(ADD)
         assert await worker.query(VALUE) == 2
         assert (await hosts.leader.group.inspect()).activity.counters.queries_witnessed == 3
@@ -306,7 +306,7 @@ async def test_lying_client_gets_a_stale_answer_only_for_itself(
         hosts.cut_off_leader(monkeypatch)
         await write_under_new_leader(*hosts.followers)
         answers = await asyncio.gather(read(honest), read(liar), read(honest))
-        assert answers == [None, 1, None]
+        assert [*answers] == [None, 1, None]
 
 
 @with_bugs(

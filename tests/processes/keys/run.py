@@ -14,6 +14,7 @@ from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from math import inf
 from pathlib import Path
@@ -149,7 +150,7 @@ class _Run:
             await self.repeat_many()
             for node in self.cluster:
                 if node is not late:
-                    await self.retry(lambda peer=node.peer: self.operator.snapshot(peer))
+                    await self.retry(partial(self.operator.snapshot, node.peer))
         await late.start(timeout=_TIMEOUT)
         await self.wait_for(late, "snapshot_downloaded")
         await self.retry(lambda: self.operator.transfer_leadership(late.peer))
@@ -169,7 +170,7 @@ class _Run:
         keys = len(self.results)
         for node in self.cluster:
             assert await node.query(Meter.count(), timeout=_TIMEOUT) == keys
-            report = await self.retry(lambda peer=node.peer: self.operator.status(peer))
+            report = await self.retry(partial(self.operator.status, node.peer))
             assert report.idempotency_keys == keys
             assert not [each for each in report.problems if each.code.startswith("idempotency")]
             self.counts["page_file_bytes"] = report.page_file_bytes or 0

@@ -50,8 +50,8 @@ class Workers:
     def _follow_hosts(self) -> None:
         world = self._world
         if not self._faults.active:
-            for worker in world.workers:
-                worker.crash()
+            for each in world.workers:
+                each.crash()
             return
         for node in world.running_nodes():
             worker = self._beside.get(node)

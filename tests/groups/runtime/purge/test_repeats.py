@@ -20,6 +20,7 @@ from mosaik.errors import (
 from mosaik.groups.results import Pending, resolve_batch, result_unavailable
 from mosaik.groups.runtime.machine import session_table
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.idempotency import MAX_RESULT_BYTES
 from mosaik.groups.runtime.machine.purge_record import Begin, step_codec
 from mosaik.groups.runtime.machine.replay.repeats import RepeatFilter
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
@@ -283,7 +284,7 @@ def _purge(table: SessionTable) -> None:
 def _evict(table: SessionTable) -> None:
     header = SessionHeader(SessionOp.COMMAND, 4, 0, 1, 1)
     assert table.admit(header, 9, 0) is None
-    table.record(header, 9, 0, [bytes(session_table.MAX_RESULT_BYTES)], {})
+    table.record(header, 9, 0, [bytes(MAX_RESULT_BYTES)], {})
 
 
 @pytest.mark.parametrize("drop", [_purge, _evict])
