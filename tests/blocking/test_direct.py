@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import count
 from math import inf
 from typing import Any, NamedTuple
@@ -29,6 +30,8 @@ from mosaik.groups.clients.wire import Replies, replies_codec
 from mosaik.groups.witness import WitnessReader
 from mosaik.machines.key_value import GetRevision, KeyValueRejected, Range
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.peer import SecretKey
+from mosaik.transport import tls
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
 
 AnyClient = Client[Any, Any, Any]
@@ -68,10 +71,9 @@ class Node(NamedTuple):
     network: Network
     group: Group[Any, Any, Any]
 
-    def client(self, key: Any = KEY) -> AnyClient:
-        return Client(
-            "direct", bootstrap=self.network.addresses, key=key, machine=Echo(), timeout=20
-        )
+    def client(self, key: Any = KEY, **options: Any) -> AnyClient:
+        addresses = self.network.addresses
+        return Client("direct", bootstrap=addresses, key=key, machine=Echo(), timeout=20, **options)
 
     def connections(self) -> list[ClientConnection]:
         def find(group: Any) -> list[ClientConnection]:
@@ -349,6 +351,21 @@ def test_direct_connection_is_not_listed_and_yields_to_other_clients(
         assert [each.query(Echo.one()) for each in (reader, second, third)] == [1, 1, 1]
         assert node.group.inspect().clients == 3
         until(lambda: len(node.connections()) == 3)
+
+
+def test_direct_connections_leave_all_links_of_a_shared_identity_to_its_clients(
+    network: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls, "MAX_LINKS_PER_PEER", 4)
+    secret = SecretKey.generate()
+    with Network("direct") as own, join(own, KEY, Echo()) as group, ExitStack() as stack:
+        node = Node(own, group)
+        clients = [stack.enter_context(node.client(identity=secret))]
+        open_direct(clients[0], Echo.one())
+        for _ in range(3):
+            clients.append(stack.enter_context(node.client(identity=secret)))
+            assert {each.query(Echo.one()) for each in clients} == {1}
+        assert group.inspect().clients == len(node.connections()) == 4
 
 
 def test_unused_connection_is_closed(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

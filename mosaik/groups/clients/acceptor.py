@@ -44,8 +44,10 @@ from mosaik.groups.clients.wire import (
     key_hint,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.transport import tls
 from mosaik.transport.contract import CloseReason, Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -223,23 +225,29 @@ class ClientAcceptor:
         if expires is None:
             return Refusal(proof, RefusalCause.TICKET, NO_TICKET)
         service = self._service(family[0])
-        status, limit = service.publish_status(), self._find_room(hello)
+        status, limit = service.publish_status(), self._find_room(hello, link.remote)
         if limit or status.draining:
             return _unavailable(family[0], proof, limit or status.problem)
         service.admit(link, hello, proved, entry, min(expires, proved.expires))
         return None
 
-    def _find_room(self, hello: Hello) -> str:
+    def _find_room(self, hello: Hello, peer: PeerId) -> str:
         """Return the limit that keeps the node from serving another link, or an empty string.
 
         A direct connection never costs a client its admission. It is accepted only below half of the
-        limits, and closed when a client needs the room.
+        limits, and closed when a client needs the room. Workers that share an identity also share the
+        transport's limit for a peer. That applies before this check, so their room is made in advance.
         """
-        count = sum(map(len, self._services.values()))
+        services = self._services.values()
+        count = sum(map(len, services))
+        is_crowded = 2 * sum(each.count_links(peer) for each in services) >= tls.MAX_LINKS_PER_PEER
         if hello.is_direct:
-            return self._limit_reached(2 * count) and "it has too many clients for a second link"
+            is_full = is_crowded or self._limit_reached(2 * count)
+            return "it has too many clients for a second link" if is_full else ""
+        if is_crowded and any(service.make_room(peer) for service in services):
+            return ""
         limit = self._limit_reached(count)
-        if limit and any(service.make_room() for service in self._services.values()):
+        if limit and any(service.make_room() for service in services):
             return ""
         return limit
 
