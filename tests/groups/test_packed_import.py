@@ -165,6 +165,10 @@ class Depot(Machine, name="depot", tasks=[ship]):
         self.spare[key] = Item(0, 0, ["x" * size])
 
     @command
+    def ignore(self, value: Any) -> None:
+        pass
+
+    @command
     def login(self, password: SecretStr) -> None:
         self.total += len(password.get_secret_value())
 
@@ -367,7 +371,8 @@ async def test_pack_gives_a_client_no_further_rights() -> None:
                 await reader.execute(pack)
         async with node.client(Depot()) as client:
             await client.execute(Depot.plan(1, 1))
-            for call in encode(CancelTimer("1")), encode(pack), b"\xc1":
+            too_deep = encode(Depot.ignore(0))[:-1] + b"\x91" * 200 + b"\x00"
+            for call in encode(CancelTimer("1")), encode(pack), b"\xc1", too_deep:
                 forged: Any = Pack([call])
                 assert (await client.execute(forged)).result == 0
         assert len(await node.group.timers.list()) == 1

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from mosaik.consensus import Position
+from mosaik.encoding.depth import is_too_deep
 from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, VersionNotInForce
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.columns import Commands
@@ -210,6 +211,8 @@ class Tip(Executor):
 
     def _admit(self, call: bytes) -> object:
         """Decode a call of a pack, or raise what refuses it."""
+        if is_too_deep(call):  # The member that received the pack has not looked into it.
+            raise CodecError("the call is nested too deeply for the other replicas")
         command = self._runner.commands.admit(call)
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             raise refusal
