@@ -135,6 +135,8 @@ class PageFiles:
         self._has_garbage = self._is_wanted = False
         #: The newest checkpoint of the directory in use.
         self._checkpoint: SnapshotRef | None = None
+        #: True if that directory is from an earlier run, whose freed pages may still be in its file.
+        self._is_inherited = False
         #: The applied index and bytes at the last checkpoint, its size, and that of its state in memory.
         self._last_index = self._last_bytes = self._last_size = self._state_size = 0
         self.file = self._use(self._new_directory())
@@ -146,7 +148,7 @@ class PageFiles:
     @property
     def is_used(self) -> bool:
         """False while the group has too few keys to need a directory."""
-        return self.has_rows or self.file.exists or self._checkpoint is not None
+        return self.has_rows or self.file.exists or self._is_inherited
 
     # -- directories --------------------------------------------------------------------------------
 
@@ -181,7 +183,7 @@ class PageFiles:
         self.file.retire()
         self.file = self._use(self._new_directory())
         self._budget.update(self._applier.sessions.store, 0)
-        self._checkpoint = None
+        self._checkpoint, self._is_inherited = None, False
         self._last_index = self._last_size = self._state_size = 0
 
     def _on_fault(self, file: PageFile) -> None:
@@ -231,7 +233,7 @@ class PageFiles:
                 self.file = self._use(directories[0])
                 if checkpoints := await self._archive().list():
                     await _require_of_log(checkpoints[-1], opened)
-                    self._checkpoint = checkpoints[-1]
+                    self._checkpoint, self._is_inherited = checkpoints[-1], True
         except (MosaikError, OSError) as error:
             self._log_rebuild(error)
         if directories and self._checkpoint is None:
