@@ -162,7 +162,7 @@ groups:
           description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 
       - alert: MosaikIdempotencyKeysNearlyFull
-        expr: mosaik_problems{code="idempotency_keys_nearly_full"} > 0
+        expr: mosaik_problems{code=~"idempotency_keys_nearly_full|idempotency_scope_full"} > 0
         labels:
           severity: warning
         annotations:

@@ -75,10 +75,45 @@ _RENEWALS: Final = (
 #: What follows when a member is refused for its ticket.
 _AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
 
-#: The part of `CATALOG` that is about timers, tasks, code, settings, renewals and the backup. None is a
-#: reason to put off a restart, which may deploy the fix.
+#: The part of `CATALOG` that is about timers, tasks, idempotency keys, code, settings, renewals and the
+#: backup. None is a reason to put off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     **BACKUP_PROBLEMS,
+    "idempotency_keys_full": (
+        "critical",
+        "{holder} has {count:,} idempotency keys and its limit is {limit:,} ({share}), so its "
+        "new ones are refused.",
+        _MORE_KEYS,
+    ),
+    "idempotency_keys_nearly_full": (
+        "warning",
+        "{holder} has {count:,} idempotency keys, and its new ones will be refused at {limit:,} ({share}).",
+        _MORE_KEYS,
+    ),
+    "idempotency_scope_full": (
+        "warning",
+        "A scope has reached its limit of {limit:,} idempotency keys ({share}), so its new ones are "
+        "refused. Other scopes are not affected.",
+        "If that is no abuse, raise max_idempotency_keys with `mosaik reconfigure`.",
+    ),
+    "idempotency_results_dropped": (
+        "warning",
+        "The results of idempotency keys have exceeded this node's budget of {budget:,.0f} MiB, so it has "
+        "dropped the oldest. Their repeats are still not applied again, but get no result.",
+        _FEWER_RESULTS,
+    ),
+    "idempotency_results_nearly_full": (
+        "warning",
+        "The results of idempotency keys take {size:,.0f} MiB, and this node will drop the oldest at "
+        "{budget:,.0f} MiB.",
+        _FEWER_RESULTS,
+    ),
+    "idempotency_keys_in_memory": (
+        "warning",
+        "Idempotency keys and their results take {size:,.0f} MiB of memory, because this node has no "
+        "durable log or no data directory.",
+        "Give it both, or shorten idempotency_period with `mosaik reconfigure`.",
+    ),
     "timer_failed": (
         "warning",
         "A timer's command `{command}` raised {error} in attempt {failures:,}, and will be tried again. "
@@ -305,34 +340,6 @@ CATALOG: Final = {
         "Checking or restoring the files that a restart needs failed with {error}.",
         "Check the data directory and the snapshot store before you stop the node. Its log has the "
         "error.",
-    ),
-    "idempotency_keys_full": (
-        "critical",
-        "{holder} has {count:,} idempotency keys and its limit is {limit:,}, so its new ones are refused.",
-        _MORE_KEYS,
-    ),
-    "idempotency_keys_nearly_full": (
-        "warning",
-        "{holder} has {count:,} idempotency keys, and its new ones will be refused at {limit:,}.",
-        _MORE_KEYS,
-    ),
-    "idempotency_results_dropped": (
-        "warning",
-        "The results of idempotency keys have exceeded this node's budget of {budget:,.0f} MiB, so it has "
-        "dropped the oldest. Their repeats are still not applied again, but get no result.",
-        _FEWER_RESULTS,
-    ),
-    "idempotency_results_nearly_full": (
-        "warning",
-        "The results of idempotency keys take {size:,.0f} MiB, and this node will drop the oldest at "
-        "{budget:,.0f} MiB.",
-        _FEWER_RESULTS,
-    ),
-    "idempotency_keys_in_memory": (
-        "warning",
-        "Idempotency keys and their results take {size:,.0f} MiB of memory, because this node has no "
-        "durable log or no data directory.",
-        "Give it both, or shorten idempotency_period with `mosaik reconfigure`.",
     ),
     "old_key_in_use": (
         "warning",
@@ -632,18 +639,23 @@ def _result_problems(running: RunningGroup) -> Iterator[Problem]:
 
 
 def _key_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield the problem of the table, the credential or the scope that is closest to its limit."""
+    """Yield the problem of what is closest to its limit. Any user can fill a scope, so that only warns."""
     usage, most = running.host.key_usage(), running.host.applier.sessions.keys.limits.count
-    credential = f"The credential {usage.fullest_caller!r}" if usage.fullest_caller else None
+    fullest = usage.fullest
+    credential = f"The credential {fullest.caller!r}" if fullest.caller else "The group key"
     holders = [
-        ("The group", usage.keys, most),
-        (credential or "The group key", usage.fullest_credential, Limit.CREDENTIAL.of(most)),
-        ("One scope, or one caller without scopes,", usage.fullest_scope, Limit.SCOPE.of(most)),
+        ("The group", usage.keys, Limit.TABLE),
+        (credential, fullest.credential, Limit.CREDENTIAL),
+        ("A caller that passes no scope", fullest.unscoped, Limit.SCOPE),
     ]
-    holder, count, limit = max(holders, key=lambda each: min(1, each[1] / each[2]))
-    if count >= _NEARLY_FULL * limit:
+    if fullest.scope < (limit := Limit.SCOPE.of(most)):
+        holders.append(("A scope", fullest.scope, Limit.SCOPE))
+    else:
+        yield problem("idempotency_scope_full", limit=limit, share=Limit.SCOPE.describe(most))
+    holder, count, kind = max(holders, key=lambda each: min(1, each[1] / each[2].of(most)))
+    if count >= _NEARLY_FULL * (limit := kind.of(most)):
         code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
-        yield problem(code, holder=holder, count=count, limit=limit)
+        yield problem(code, holder=holder, count=count, limit=limit, share=kind.describe(most))
 
 
 def _backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:

@@ -48,6 +48,6 @@ def refusal_of(limit: Limit, limits: KeyLimits) -> KeysFull:
     plain = " Keys without a scope count as one scope." if limit is Limit.SCOPE else ""
     return KeysFull(
         f"not applied: {holder} {limit.of(limits.count)} idempotency keys of the last "
-        f"{limits.period_ms // 1000} s.{plain} Retry when older keys have expired, or raise "
-        "max_idempotency_keys with `mosaik reconfigure`"
+        f"{limits.period_ms // 1000} s ({limit.describe(limits.count)}).{plain} Retry when older "
+        "keys have expired, or raise that setting with `mosaik reconfigure`"
     )

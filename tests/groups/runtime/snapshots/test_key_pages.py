@@ -15,8 +15,9 @@ import pytest
 from mosaik import Machine, Network, SnapshotPolicy, command
 from mosaik.admin.reset import apply_reset, plan_reset
 from mosaik.cli import main
+from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.config import MIN_ROW_MEMORY
-from mosaik.errors import GroupTerminated, ResultUnavailable
+from mosaik.errors import GroupTerminated, ResultUnavailable, TooManyKeys
 from mosaik.groups.runtime.machine.keys import pages, results, table
 from mosaik.groups.runtime.machine.session_table import SessionImage
 from mosaik.groups.runtime.purge.member import Purger
@@ -398,6 +399,25 @@ async def test_purge_erases_results_from_the_file_and_its_checkpoint(node: Node)
     assert node.machine.count == len(node.results)
 
 
+@pytest.mark.slow
+async def test_purge_erases_the_file_of_an_earlier_run_that_no_checkpoint_names(node: Node) -> None:
+    await node.start()
+    await node.write(31)
+    await node.group.reconfigure(idempotency_period=1)
+    while node.group._running.host.applier.sessions.keys.uses_file:
+        await asyncio.sleep(0.1)
+        await node.group.execute(Tally.grow(0))  # Only an entry lets keys expire.
+    with pytest.MonkeyPatch.context() as patch:  # As if a few keys had kept the table in use.
+        patch.setattr(PageFiles, "_is_worthwhile", Mock(return_value=True))
+        await node.checkpoint()
+    await node.start()
+    await node.group.snapshot()
+    await node.settle()
+    assert holders(node.directory / "pages")
+    await node.group.purge()
+    assert not holders(node.directory)
+
+
 async def test_reset_deletes_the_pages_of_keys(node: Node) -> None:
     await node.start()
     await node.write(20)
@@ -437,6 +457,7 @@ async def test_status_warns_before_a_result_is_dropped_and_while_one_is(
     assert await node.problems() == ["idempotency_results_dropped"]
     report = await node.group.inspect()
     assert report.idempotency_results_dropped
+    assert _find_obstacle(report, 1, 0) is None
     assert 48_000 <= report.idempotency_result_bytes <= 60_000
     with pytest.raises(ResultUnavailable):
         await node.send("key 0")
@@ -463,9 +484,29 @@ async def test_status_names_the_share_that_is_nearly_full(node: Node) -> None:
     assert not await node.problems()
     await node.write(1)
     [problem] = (await node.group.inspect()).problems
-    assert problem.message.startswith("One scope, or one caller without scopes, has 24 ")
+    assert problem.message.startswith("A caller that passes no scope has 24 ")
     await node.write(6)
     assert await node.problems() == ["idempotency_keys_full"]
+    with pytest.raises(TooManyKeys, match=r"share of 30 .* \(30% of max_idempotency_keys = 100\)"):
+        await node.write(1)
+
+
+async def test_full_scope_only_warns_hides_no_wider_limit_and_holds_up_no_restart(
+    node: Node,
+) -> None:
+    async def use(scope: str, count: int) -> list[tuple[str, str]]:
+        for number in range(count):
+            await node.group.execute(node.command, idempotency_key=(scope, number))
+        report = await node.group.inspect()
+        assert _find_obstacle(report, 1, 0) is None
+        return [(each.code, each.severity) for each in report.problems]
+
+    node.settings["max_idempotency_keys"] = 30
+    await node.start()
+    scope_full = "idempotency_scope_full", "warning"
+    assert await use("eve", 9) == [scope_full]
+    assert await use("ann", 7) == [scope_full, ("idempotency_keys_nearly_full", "warning")]
+    assert await use("bob", 4) == [("idempotency_keys_full", "critical"), scope_full]
 
 
 BUGS: dict[Any, Change] = {

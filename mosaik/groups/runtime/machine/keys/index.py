@@ -36,14 +36,17 @@ def new_salt() -> int:
 
 
 class KeyIndex:
-    """The index of one table. ``stop`` is the number that the table's next key will get."""
+    """The index of one table. ``stop`` is the number that the table's next key will get.
 
-    def __init__(self, salt: int = 0) -> None:
+    ``expired_pages`` tells where the sweep goes on, so that it reaches each bucket despite restarts.
+    """
+
+    def __init__(self, salt: int = 0, expired_pages: int = 0) -> None:
         #: It is 0 until the first key.
         self.salt = salt
         self._buckets: dict[int, bytes] = {}
         #: The next bucket to sweep, and how many are due.
-        self._cursor = 0
+        self._cursor = expired_pages * _SWEPT_AT_ONCE % BUCKETS
         self.unswept = 0
 
     def copy(self) -> Self:

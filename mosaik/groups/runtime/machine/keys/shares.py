@@ -22,6 +22,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mosaik.primitives.membership import KeyLimits
+from mosaik.primitives.session_header import NO_SCOPE
 
 SLICES: Final = 24
 COUNTERS: Final = 128
@@ -41,6 +42,12 @@ class Limit(Enum):
         numerator, denominator = self.value
         return -(-count * numerator // denominator)
 
+    def describe(self, count: int) -> str:
+        """Say how this limit follows from the setting, whose value is ``count``."""
+        numerator, denominator = self.value
+        share = "" if self is Limit.TABLE else f"{numerator / denominator:.0%} of "
+        return f"{share}max_idempotency_keys = {count:,}"
+
 
 class Slice(Struct, array_like=True, gc=False):
     """The counts of the keys from ``first_ms`` to ``last_ms``. Only the newest slice changes."""
@@ -54,9 +61,10 @@ class Slice(Struct, array_like=True, gc=False):
 
 
 class Fullest(NamedTuple):
-    """The most keys that one scope holds and that one credential holds, and that credential's name."""
+    """The most keys in one scope, without a scope in one credential, and in one credential, and its name."""
 
     scope: int
+    unscoped: int
     credential: int
     caller: str
 
@@ -117,7 +125,9 @@ class Shares:
             scopes.update(each.scopes)
             callers.update(each.callers)
         caller = max(callers, key=callers.__getitem__, default="")
-        return Fullest(max(scopes.values(), default=0), callers[caller], caller)
+        unscoped = [scopes.pop(name) for name in [*scopes] if name.startswith(NO_SCOPE)]
+        scope = max(scopes.values(), default=0)
+        return Fullest(scope, max(unscoped, default=0), callers[caller], caller)
 
     def _live(self, oldest: int) -> list[Slice]:
         return [each for each in self.slices if each.last_ms >= oldest]

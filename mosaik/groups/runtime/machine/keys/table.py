@@ -38,7 +38,7 @@ from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.keys.index import BucketRow, KeyIndex
 from mosaik.groups.runtime.machine.keys.pages import Page, PageRow, PageStore
 from mosaik.groups.runtime.machine.keys.results import ResultPageRow, Results
-from mosaik.groups.runtime.machine.keys.shares import Limit, Shares, Slice
+from mosaik.groups.runtime.machine.keys.shares import Fullest, Limit, Shares, Slice
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 from mosaik.primitives.session_header import KEY_SIZE, NO_SCOPE
 from mosaik.state_machine.values.result_codec import STAND_INS, stand_in_for
@@ -66,12 +66,10 @@ class FirstUse(NamedTuple):
 
 
 class KeyUsage(NamedTuple):
-    """What the status says about a table. The fullest scope and credential are in keys."""
+    """What the status says about a table."""
 
     keys: int
-    fullest_scope: int
-    fullest_credential: int
-    fullest_caller: str
+    fullest: Fullest
     result_bytes: int
     result_budget: int
     #: True while a key is remembered whose result a budget has cost.
@@ -207,10 +205,9 @@ class KeyTable:
 
     def usage(self, time_ms: int) -> KeyUsage:
         oldest, results = self._oldest(time_ms), self._results
-        scope, credential, caller = self._shares.fullest(oldest)
         keys, has_dropped = self._shares.count(oldest), results.dropped_ms >= oldest
-        budget = self._store.budget
-        return KeyUsage(keys, scope, credential, caller, results.size, budget, has_dropped)
+        fullest = self._shares.fullest(oldest)
+        return KeyUsage(keys, fullest, results.size, self._store.budget, has_dropped)
 
     @property
     def uses_file(self) -> bool:
@@ -345,7 +342,7 @@ class KeyTable:
         self._floor, self._results.dropped_ms = head.floor, head.dropped_ms
         self._first = self._stop = head.first
         self._shares = Shares(head.slices)
-        self._index = KeyIndex(head.salt)
+        self._index = KeyIndex(head.salt, head.first // PAGE_KEYS)
         for row in rows:
             if isinstance(row, _KeyPageRow):
                 self._load_key_page(row, pins)

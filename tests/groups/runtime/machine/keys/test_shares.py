@@ -29,7 +29,7 @@ def test_full_scope_or_credential_leaves_another_a_whole_share() -> None:
         (100, Limit.TABLE),
         (0, Limit.TABLE),
     ]
-    assert shares.fullest(0) == (900, 2000, "web")
+    assert shares.fullest(0) == (900, 900, 2000, "web")
     assert [flood(shares, "web", 0, at)[0] for at in (2400, 2401)] == [0, 900]
 
 

@@ -333,6 +333,20 @@ def test_steady_keys_take_no_more_file_or_index_and_leave_nothing(tmp_path: Path
     assert not keys._index._buckets
 
 
+def test_index_stays_flat_through_restarts_that_come_before_a_sweep_ends(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(index, "_SWEPT_AT_ONCE", 1)
+    keys = KeyTable(limits := KeyLimits(1000, 50))
+    for key in range(1000):
+        keys.add(hashes_of(key), key, key + 1, b"")
+        tidy(keys, key)
+        if not key % 12:
+            keys = restored(chunks_of(keys, []), PageStore(), [])
+            keys.limits = limits
+    assert sum(map(len, keys._index._buckets.values())) < 150 * 8
+
+
 def test_many_expired_pages_are_freed_over_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table, "_FREED_AT_ONCE", 5)
     keys = filled(PageStore())
