@@ -27,7 +27,6 @@ _OUT_OF_REACH: Final = (
     "text logs and traces",
     "a database server's own files, versions in an object store, and a plugin's free space",
     "the arguments and errors of tasks and timers that still exist",
-    "the arguments of a request that is repeated after the purge, which are logged again",
     "free blocks and snapshots of the file system, and the memory of running processes",
 )
 
