@@ -243,6 +243,8 @@ def test_csv_cells_are_read_by_the_declared_types(
         (b"a\n\n", int, "the cell is empty"),
         (b"a\n**********", pydantic.SecretStr | None, "masked"),
         (b"a,b\n1,2", int, "unknown column 'b'; call takes the columns: a"),
+        (b"a;b\n1;2", int, "separate the columns with commas"),
+        (b"a\tb\n1\t2", int, "separate the columns with commas"),
         (b"a,a\n1,2", int, "2 columns have the name"),
         (b"a\n1,2", int, "has 2 cells"),
         (b'a\n"open\n', str, "check the quotes"),

@@ -68,7 +68,10 @@ class CommandBuilder:
             unknown -= record.readers.keys()
             given = {name: cell for name, cell in given.items() if name != self._record_name}
         if unknown and (record or arguments).extra is None:
-            raise ValueError(f"unknown column {min(unknown)!r:.100}; {self._takes}")
+            name = min(unknown)
+            has_other_separator = len(cells) == 1 and (";" in name or "\t" in name)
+            remedy = "separate the columns with commas" if has_other_separator else self._takes
+            raise ValueError(f"unknown column {name!r:.100}; {remedy}")
         values = arguments.read(given)
         if record is not None:
             fields = record.read(cells, arguments.readers.keys())
