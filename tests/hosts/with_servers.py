@@ -154,7 +154,7 @@ def test_connected_gunicorn_outlasts_a_node_that_is_down(tmp_path: Path) -> None
         server = Server(project, RECIPES["gunicorn-separate"])
         until(lambda: "Booting worker" in project.output, TIMEOUT)
         with pytest.raises(ConnectionError):
-            project.post("early", cut_off=500)
+            project.post("early", cut_off=503)
         assert "errors.Offline" in project.output
         project.start_node()
         assert project.post("early") == 1
