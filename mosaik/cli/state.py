@@ -115,7 +115,7 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
     A change has the index, time, caller and command of its entry, and the value before (-) and after (+).
     The oldest comes first. With --json, each line is a JSON object.
     """
-    index = count = 0
+    cause, count = "", 0
     with (
         _open(None, history=True, **source) as reader,
         closing(reader.history(attribute, ... if key is None else key)) as changes,
@@ -124,10 +124,10 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
             if as_json:
                 lines = [json.dumps(_cause_fields(change) | change_fields(change))]
             else:
-                lines = [] if change.index == index else [_format_cause(change)]
+                previous, cause = cause, _format_cause(change)
+                lines = [] if cause == previous else [cause]
                 lines += [f"  {line}" for line in format_change(change)]
             sys.stdout.write("\n".join(lines) + "\n")
-            index = change.index
             count += 1
     sys.stdout.flush()
     retained = f"from index {reader.first_index} to {reader.last_index}"

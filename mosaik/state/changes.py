@@ -1,12 +1,13 @@
 """Find the rows that an entry changes.
 
 Effects name places and not keys, may replace or rename a whole container, and hold no earlier values. So the
-rows that an entry touches are read before and after it is applied, and compared.
+rows that an entry touches are read before and after it is applied, and compared. A pack is applied
+call by call.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import datetime
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -15,14 +16,14 @@ from mosaik.encoding.text_classes import MASK, SECRET
 from mosaik.encoding.text_form import for_display
 from mosaik.machines.machine.cells import is_same_cell
 from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
-from mosaik.machines.machine.evaluation.effects import CommandEffects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffects
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
-from mosaik.schema.calls.pack import PACK_NAME, PACK_PREFIX, names_in
+from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay, effects_of
 from mosaik.state.text import key_matcher
@@ -31,16 +32,15 @@ from mosaik.state_machine.protocol.calls import name_of
 
 
 class RowChange(msgspec.Struct, frozen=True):
-    """What one log entry did to one row. Keys and values are as in `State.rows`.
+    """What one command did to one row. Keys and values are as in `State.rows`.
 
     Attributes:
-        index: The entry's index. The state at ``index - 1`` is the one before the change.
+        index: The entry's index. The state at ``index - 1`` is the one before the change, and before
+            all rows of an import that share the entry.
         time: The entry's log time.
         caller: The name of the caller's credential. None for a timer, a task or a holder of the group key.
-        command: The command's name, or "@migration" for `migrate` and `on_new_cluster`. It is "@pack" for
-            the rows of an import that share an entry.
-        arguments: Its arguments by stored name, in the plain types of MessagePack. Secrets are masked. For a
-            pack, it has the number of rows by the name of their command.
+        command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
+        arguments: Its arguments by stored name, in the plain types of MessagePack. Secrets are masked.
         timer: The key of the timer that ran the command, if one did.
         attribute: The attribute's name at that entry.
         key: The row's key. For a deque, it is the element's position at that time.
@@ -100,7 +100,34 @@ def apply_and_compare(
     replay: Replay, entry: Entry[Any], attribute: str | None = None, key: Any = ...
 ) -> Iterator[RowChange]:
     """Apply the next entry at once, and return its changes: all, or those of an attribute or a row."""
-    old, effects = replay.attributes, effects_of(entry)
+    # A list, because each call must be applied before this returns.
+    parts = [_apply_call(replay, entry, *each, attribute, key) for each in _calls_of(entry)]
+    return chain.from_iterable(parts)
+
+
+def _calls_of(entry: Entry[Any]) -> list[tuple[bytes, CommandEffects | None]]:
+    """Return the command of an entry with its effects, or each one that has succeeded in a pack."""
+    if (effects := effects_of(entry)) is None:
+        return [(b"", None)]
+    call = unwrap(entry.payload)[1]
+    if not (call.startswith(PACK_PREFIX) and effects.result):
+        return [(call, effects)]
+    pack = msgspec.msgpack.decode(split_effects(entry.payload)[0] or b"", type=PackEffects)
+    changes = iter(pack.changes)
+    parts = [CommandEffects(pack.status, None, [*islice(changes, it)]) for it in pack.change_counts]
+    parts[-1].events = pack.events
+    return [*zip(calls_in(call), parts, strict=False)]
+
+
+def _apply_call(
+    replay: Replay,
+    entry: Entry[Any],
+    call: bytes,
+    effects: CommandEffects | None,
+    attribute: str | None,
+    key: Any,
+) -> Iterator[RowChange]:
+    old = replay.attributes
     touched = touched_by(effects) if effects else {}
     if entry.kind is EntryKind.VERSION:
         replay.apply(entry, None)  # A migration is staged on a fork, so `old` stays as it is.
@@ -110,7 +137,7 @@ def apply_and_compare(
     before = [_Side(old, name, touched[name]) for name in names]
     cause = _Cause(None, "@migration", {"version": replay.version}, None)
     if names and effects:
-        cause = _cause_of(entry, effects, old.rows)
+        cause = _cause_of(entry, call, old.rows)
     if entry.kind is not EntryKind.VERSION:
         replay.apply(entry, effects)
     after = [_Side(replay.attributes, name, touched[name]) for name in names]
@@ -147,11 +174,8 @@ def _differ_as_a_whole(old: _Side, new: _Side) -> bool:
     return True
 
 
-def _cause_of(entry: Entry[Any], effects: CommandEffects, rows: Rows) -> _Cause:
+def _cause_of(entry: Entry[Any], call: bytes, rows: Rows) -> _Cause:
     caller = caller_of(split_effects(entry.payload)[1]) or None
-    call = unwrap(entry.payload)[1]
-    if call.startswith(PACK_PREFIX) and isinstance(effects.result, int):
-        return _Cause(caller, PACK_NAME, dict(Counter(names_in(call, effects.result))), None)
     name, arguments = _decode_call(call)
     if name == name_of(FireTimer) and (timer := find_timer(rows, arguments["key"])):
         return _Cause(caller, *_decode_call(timer.command), timer.key)

@@ -75,7 +75,7 @@ async def test_import_with_on_rejected_continues(handle: Any) -> None:
 
 @pytest.mark.parametrize(
     ("last", "rejected", "skip"),
-    [(3, 0, 3), (15, 0, 15), (15, 12, 7)],
+    [(3, 0, 3), (15, 0, 15), (15, 12, 11)],
     ids=["rows", "pack", "failed pack"],
 )
 async def test_cancelled_import_waits_for_its_round_and_leaves_no_doubt(

@@ -4,12 +4,16 @@ import re
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import chain
 from math import inf
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Annotated, Any, ClassVar
 
 import pytest
+from click.testing import CliRunner
+from msgspec.structs import astuple
 from pydantic import SecretStr
 
 from mosaik import (
@@ -25,6 +29,7 @@ from mosaik import (
     task,
 )
 from mosaik.cli.log.dump import decode_payload
+from mosaik.cli.state import history
 from mosaik.errors import PermissionDenied
 from mosaik.groups import importing
 from mosaik.groups.importing import Import
@@ -44,7 +49,7 @@ from mosaik.state import StateReader
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.member import KEY, member
 from tests.groups.upgrades.test_calls import NEW, rollout
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, edits
 
 
 @dataclass
@@ -69,6 +74,7 @@ class Depot(Machine, name="depot", tasks=[ship]):
     total: int = 0
     ids: set[int | str] = set()
     runs: ClassVar[Local[Counter[str]]] = Counter()
+    lent: ClassVar[Local[list[Item | None]]] = []
 
     @command
     def put(self, key: int, number: int) -> None:
@@ -113,6 +119,15 @@ class Depot(Machine, name="depot", tasks=[ship]):
             self.spare[key] = self.featured
         else:
             self.featured = Item(key, number)
+
+    @command
+    def lend(self, key: int, number: int) -> None:
+        self.lent[:] = self.items.get(key), self.featured
+
+    @command
+    def tamper(self, key: int, number: int) -> None:
+        for item in filter(None, self.lent):
+            item.notes.append(number)
 
     @command
     def spoil(self, key: int, number: int) -> Any:
@@ -199,6 +214,15 @@ def counts_of(group: Any) -> dict[str, dict[str, int]]:
     return dict(group._running.activity.commands.by_name)
 
 
+async def history_of(group: Any) -> list[Any]:
+    """Return all changes of the attributes, except for their indexes and times."""
+    with TemporaryDirectory() as directory:
+        await group.backup(path := Path(directory, "backup"))
+        names = "items", "by_label", "by_shelf", "spare", "recent", "featured", "total"
+        changes = chain.from_iterable(map(StateReader(path).history, names))
+        return [repr(astuple(it)[2:]) for it in changes]
+
+
 async def outcome(rows: list[Any], round_rows: int, *, is_packed: bool) -> tuple[Any, int]:
     """Import rows, and continue after each stop. Return all that can be observed, and the number of packs."""
 
@@ -235,6 +259,7 @@ async def outcome(rows: list[Any], round_rows: int, *, is_packed: bool) -> tuple
         observed = {
             "reports": seen,
             "state": await client.query(Depot.everything()),
+            "history": await history_of(node.group),
             "events": [(it.key, it.value) for it in page.events],
             "timers": sorted((it.key, it.command) for it in runner.timers()),
             "tasks": sorted(map(TaskStore(runner.rows).call_of, TaskStore(runner.rows).all())),
@@ -262,33 +287,29 @@ async def test_generated_rows_have_the_same_outcome_packed_and_one_by_one(seed: 
 
 #: Rows that a shared transaction could get wrong, and the bug that they show. They follow two first rows.
 CASES: dict[str, tuple[list[Any], Change]] = {
-    "object in two rows": (
-        [Depot.alias(1, 7), Depot.delete(1, 0)],
-        skips(Elements.settle),
+    "object in a row": (
+        [Depot.lend(1, 0), Depot.tamper(1, 5)],
+        edits(Elements.keep_writes, "self._objects.clear()", "pass"),
     ),
-    "unsavable value that is replaced": (
-        [Depot.spoil(3, 0), Depot.delete(0, 3)],
-        edits(Transaction.settle, "elements.settle()", "pass"),
+    "equal object": (
+        [Depot.put(1, 1), Depot.modify(1, 5)],
+        edits(Elements.keep_writes, "self.rows.put(place, *row)", "pass"),
     ),
-    "modified in place": (
-        [Depot.modify(1, 5), Depot.count(1, 1)],
-        edits(Elements.settle, "self._before.setdefault(place, row)", "pass"),
+    "row that is written back": (
+        [Depot.put(2, 2), Depot.put(1, 3), Depot.put(1, 1)],
+        edits(Elements.keep_writes, "self._before.clear()", "pass"),
     ),
     "duplicate that is removed": (
-        [Depot.put(2, 1), Depot.delete(1, 0)],
-        returns(IndexKeeper.settle, True),
+        [Depot.put(3, 3), Depot.put(2, 1), Depot.delete(1, 0)],
+        edits(IndexKeeper.resume, "self._is_final = False", "pass"),
     ),
     "object in an attribute": (
-        [Depot.feature(1, 0), Depot.feature(1, 1), Depot.feature(1, 0)],
-        edits(Transaction.settle, "if not is_own_cell(value):", "if False:"),
+        [Depot.feature(1, 0), Depot.lend(0, 0), Depot.tamper(1, 5)],
+        edits(Transaction.advance, "del self._values[name]", "pass"),
     ),
     "rejection": (
         [Depot.insert(2, 0), Depot.insert(2, 0), Depot.insert(3, 0)],
-        edits(
-            PackRun._run_transaction,
-            "call):\n                    return None",
-            "call):\n                    pass",
-        ),
+        edits(PackRun._run_call, " if effects.status is CommandStatus.SUCCEEDED else None", ""),
     ),
     "rows after a complete transaction": (
         [Depot.enqueue(1, 1), Depot.enqueue(2, 2), Depot.divide(1, 0), Depot.count(1, 1)],
@@ -296,7 +317,9 @@ CASES: dict[str, tuple[list[Any], Change]] = {
     ),
     "revisions of events": (
         [Depot.announce(1, 1), Depot.plan(1, 1), Depot.announce(2, 2)],
-        edits(PackRun.run, "self._draft.event_revision += len(effects.events)", "pass"),
+        edits(
+            PackRun._run_transaction, "self._draft.event_revision += len(effects.events)", "pass"
+        ),
     ),
     "id from the log index": (
         [Depot.identify(1, 1), Depot.identify(1, 1)],
@@ -327,7 +350,13 @@ async def test_planted_bug_in_a_pack_changes_the_outcome(
 
 
 @pytest.mark.parametrize(
-    "limit", [(tip, "_ROOM", 3000), (packs, "_CPU_SECONDS", -1), (packs, "_FRACTION", -1)]
+    "limit",
+    [
+        (tip, "_ROOM", 3000),
+        (packs, "_ENOUGH_BYTES", 1000),
+        (packs, "_CPU_SECONDS", -1),
+        (packs, "_FRACTION", -1),
+    ],
 )
 async def test_rows_that_exceed_a_limit_only_together_are_applied(
     limit: tuple[Any, str, int], monkeypatch: pytest.MonkeyPatch
@@ -340,7 +369,9 @@ async def test_rows_that_exceed_a_limit_only_together_are_applied(
         assert counts_of(node.group)["fill"]["succeeded"] == 17
 
 
-async def test_rows_share_entries_and_run_once_and_history_names_their_pack(tmp_path: Path) -> None:
+async def test_rows_share_entries_and_run_once_and_history_names_their_commands(
+    tmp_path: Path,
+) -> None:
     Depot.runs.clear()
     async with member(Depot()) as node:
         before = await node.group.execute(Depot.put(0, 0))
@@ -349,7 +380,7 @@ async def test_rows_share_entries_and_run_once_and_history_names_their_pack(tmp_
         await node.group.backup(tmp_path / "backup")
     assert Depot.runs == {"fill": 127}
     (change,) = StateReader(tmp_path / "backup").history("spare", 100)
-    assert (change.command, change.arguments) == (PACK_NAME, {"fill": 64})
+    assert (change.command, change.arguments) == ("fill", {"key": 100, "size": 1})
 
 
 async def test_import_of_rows_that_cannot_be_packed_tries_ever_fewer_packs(
@@ -376,6 +407,22 @@ async def test_pack_gives_a_client_no_further_rights() -> None:
                 forged: Any = Pack([call])
                 assert (await client.execute(forged)).result == 0
         assert len(await node.group.timers.list()) == 1
+
+
+async def test_rejection_in_a_pack_runs_no_earlier_row_again() -> None:
+    Depot.runs.clear()
+    rows = [Depot.insert(1, 1) if it % 5 == 4 else Depot.fill(it, 1) for it in range(30)]
+    async with member(Depot()) as node:
+        assert await node.group.execute_each(rows, on_rejected=lambda _row, _error: None) == 25
+    assert Depot.runs == {"fill": 24}
+
+
+async def test_history_command_prints_the_cause_of_each_row(tmp_path: Path) -> None:
+    async with member(Depot()) as node:
+        await node.group.execute_each(Depot.fill(it, 1) for it in range(15))
+        await node.group.backup(tmp_path / "backup")
+    result = CliRunner().invoke(history, ["spare", "--from", str(tmp_path / "backup")])
+    assert re.findall(r"fill\(key=(\d+), size=1\)", result.output) == [*map(str, range(15))]
 
 
 def test_dump_masks_the_secrets_in_a_pack() -> None:

@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from mosaik.errors import CodecError
+from mosaik.primitives.session_header import command_of, split_effects
 from mosaik.schema.calls.names import NAME_FIELD, name_in
 
 PACK_NAME: Final = "@pack"
@@ -22,6 +23,14 @@ class Pack(
     calls: list[bytes]
 
 
+class _Outcome(msgspec.Struct, array_like=True):
+    """The first fields of a command's effects."""
+
+    status: int
+    result: object
+
+
+_decode_outcome: Final = msgspec.msgpack.Decoder(_Outcome).decode
 encode_pack: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Pack).decode
 #: Every encoded pack starts with these bytes, and no other call does.
@@ -34,6 +43,22 @@ def calls_in(pack: bytes) -> list[bytes]:
         return _decode(pack).calls
     except msgspec.DecodeError as error:
         raise CodecError(f"not a pack of calls: {error}") from error
+
+
+def logged_calls(payload: bytes) -> list[bytes]:
+    """Return the command in an entry's payload, if any, or those that have succeeded in its pack.
+
+    The importer sends the others of a pack again. Raise `CodecError` if the payload is malformed.
+    """
+    if (command := command_of(payload)) is None:
+        return []
+    if not command.startswith(PACK_PREFIX):
+        return [command]
+    try:
+        count = _decode_outcome(split_effects(payload)[0] or b"").result
+    except msgspec.DecodeError as error:
+        raise CodecError(f"not the effects of a pack: {error}") from error
+    return calls_in(command)[:count] if count and isinstance(count, int) else []
 
 
 def names_in(pack: bytes, count: int) -> list[str]:

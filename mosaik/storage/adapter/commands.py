@@ -8,9 +8,7 @@ from typing import Any
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
-from mosaik.primitives.session_header import command_of
-from mosaik.schema.calls.pack import Pack
-from mosaik.storage.engine import Decoders
+from mosaik.schema.calls.pack import Pack, logged_calls
 from mosaik.storage.protocol import Batch, command_type_of
 
 
@@ -18,7 +16,7 @@ class CommandSource:
     """A base class for the engines that pass batches to a store. `Adapter` describes the attributes."""
 
     def __init__(self, store: object) -> None:
-        self.decoders = Decoders()
+        self.decoders: dict[bytes, Callable[[bytes], Any]] = {}
         self.is_encrypted = False
         self._command_type = command_type_of(store)
 
@@ -33,24 +31,21 @@ class CommandSource:
                     "batch.commands() is not available with an encryption key, because a store must "
                     "not see plaintext; store only batch.entries, or use no key"
                 )
-            self.decoders.are_used = True
             return self._decode(entries())
 
         vars(batch)["source"] = source
 
     def _decode(self, entries: Iterable[tuple[bytes, int, bytes]]) -> Iterator[tuple[int, Any]]:
         for log, index, data in entries:
-            decode = self.decoders.get(log) or self._declared_decoder
-            try:
-                entry = unseal(data)
-                payload = command_of(entry.payload) if entry.kind is EntryKind.COMMAND else None
-                if decode is None or payload is None:
-                    continue
-                command = decode(payload)
-            except (CodecError, Corruption):
-                continue  # The entry must still be stored.
-            if not isinstance(command, InternalCommand | Pack):
-                yield index, command
+            if (decode := self.decoders.get(log) or self._declared_decoder) is None:
+                continue
+            for call in _calls_in(data):
+                try:
+                    command = decode(call)
+                except CodecError:
+                    continue  # The entry must still be stored.
+                if not isinstance(command, InternalCommand | Pack):
+                    yield index, command
 
     @cached_property
     def _declared_decoder(self) -> Callable[[bytes], Any] | None:
@@ -59,3 +54,12 @@ class CommandSource:
             if self._command_type is not None:
                 return Codec[Any](self._command_type, strict=True).decode
         return None
+
+
+def _calls_in(data: bytes) -> list[bytes]:
+    """Return the encoded commands of a sealed entry, or none if it is unreadable."""
+    try:
+        entry = unseal(data)
+        return logged_calls(entry.payload) if entry.kind is EntryKind.COMMAND else []
+    except (CodecError, Corruption):
+        return []

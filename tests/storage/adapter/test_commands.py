@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import pickle
 from contextlib import closing, suppress
+from math import inf
 from pathlib import Path
 from typing import Any, assert_type
 
 import msgspec
+import pytest
 
 from mosaik import GroupKey, Machine, Network, command, query
-from mosaik.errors import CommandFailed
+from mosaik.errors import CommandFailed, Rejected
+from mosaik.groups import importing
 from mosaik.machines import Counter, Map
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
@@ -82,18 +85,24 @@ class Tally(Machine, name="tally"):
 
     @command
     def add(self, amount: int) -> None:
+        if amount < 0:
+            raise Rejected("negative")
         self.total += amount
 
 
-async def test_commands_of_an_import_have_an_index_each(tmp_path: Path) -> None:
+async def test_commands_of_an_import_come_once_each_and_share_indexes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(importing, "_ROUND_TIME", inf)
     store: Any = Audited()
-    rows = [Tally.add(amount) for amount in range(40)]
+    rows = [Tally.add(-1 if it == 20 else it) for it in range(200)]
     async with Network("test", data_dir=tmp_path) as network:
         builder = network.groups().with_key(GroupKey.generate())
         builder = builder.with_consensus_config(fast(bootstrap_expect=1))
         group = builder.with_state_machine(Tally()).with_log_storage(store).join()
-        await group.execute_each(rows)
-    assert [*dict[int, object](store.seen).values()] == rows
+        await group.execute_each(rows, on_rejected=lambda _row, _error: None)
+    assert [command for _, command in store.seen] == rows
+    assert len({index for index, _ in store.seen}) < len(rows)
 
 
 class Alarm(Machine, name="alarm"):

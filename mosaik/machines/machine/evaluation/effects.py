@@ -38,5 +38,15 @@ class CommandEffects(msgspec.Struct, array_like=True, gc=False):
     events: list[tuple[str, bytes]] = []
 
 
+class PackEffects(CommandEffects):
+    """The effects of a pack. `decode_effects` reads them too, and ignores the last field.
+
+    Attributes:
+        change_counts: For each call that has succeeded, how many of the `changes` are its own.
+    """
+
+    change_counts: list[int] = []
+
+
 encode_effects: Final = msgspec.msgpack.Encoder().encode
 decode_effects: Final = msgspec.msgpack.Decoder(CommandEffects).decode

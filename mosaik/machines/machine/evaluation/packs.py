@@ -6,13 +6,10 @@ Theory of operation
 deferred, or run out of time or room. Its result is the number of calls that have taken effect. The importer
 sends the others as ordinary commands, so every error comes from the path that a lone command takes.
 
-**Consecutive calls share a transaction**, which is most of the saving. After each call,
-`Transaction.settle` leaves nothing but rows: the indexes are up to date, each object is encoded, and the next
-call decodes its own. Where that would not be exact, as after a call that has set a timer, the transaction
-ends as that of a lone command does, and the next call starts another.
-
-There is no savepoint between the calls, because it would cost much of what the sharing saves. So a call that
-does not succeed discards its whole transaction, and the earlier calls in that run again as commands.
+**Consecutive calls share a transaction**, so the attributes are loaded once, and a write is not undone and
+applied again. Each call still has the changes that it would have alone, and `Transaction.advance` makes them
+final. Where that would not be exact, as after a call that has set a timer, the transaction ends as that of a
+lone command does, and the next call starts another. A call that does not succeed undoes only its own writes.
 
 **The calls have no log position of their own.** One that asks for it ends the pack; see `PackedContext`.
 """
@@ -23,7 +20,12 @@ from typing import Any, Final
 
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.draft import Draft
-from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
+from mosaik.machines.machine.evaluation.effects import (
+    CommandEffects,
+    CommandStatus,
+    PackEffects,
+    encode_effects,
+)
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -33,6 +35,8 @@ from mosaik.state_machine.protocol.isolation import Isolation
 _CPU_SECONDS: Final = 0.1
 #: Nor after this fraction of the election timeout in elapsed time, because calls may sleep.
 _FRACTION: Final = 0.2
+#: Nor once the effects have this size. Followers apply them, and watchers get their events, all at once.
+_ENOUGH_BYTES: Final = 1 << 20
 #: More than the bytes by which the joined effects can exceed the sum of their parts.
 _FRAMING: Final = 32
 
@@ -55,52 +59,53 @@ class PackRun:
         self._budget: Final = budget
         self._isolation: Final = isolation
         self._admit: Final = admit
+        self._total: Final = PackEffects(CommandStatus.SUCCEEDED, 0)
+        self._size = _FRAMING
 
     def run(self, calls: Iterable[bytes], room: int, election_timeout: float) -> Evaluated:
         """Run as many of the first calls as succeed, and whose effects fit in `room` bytes."""
-        remaining = _while_time_is_left(calls, election_timeout)
-        total = CommandEffects(CommandStatus.SUCCEEDED, 0)
-        done, size = 0, _FRAMING
-        while (part := self._run_transaction(remaining)) is not None:
-            count, effects = part
-            size += len(encode_effects(effects))
-            if size > room:
-                break
-            self._draft.rows.apply(effects.changes)
-            self._draft.event_revision += len(effects.events)
-            total.changes += effects.changes
-            total.events += effects.events
-            done += count
-        total.result = done
+        remaining = self._within_limits(calls, election_timeout)
+        draft, total = self._draft, self._total
+        while (last := self._run_transaction(remaining, room)) is not None:
+            draft.rows.apply(last.changes)
+        total.result = len(total.change_counts)
         return Evaluated(total, encode_effects(total), None)
 
-    def _run_transaction(self, calls: Iterator[bytes]) -> tuple[int, CommandEffects] | None:
-        """Return the number of calls and their effects, or None if none is left or one did not succeed."""
-        count = 0
+    def _run_transaction(self, calls: Iterator[bytes], room: int) -> CommandEffects | None:
+        """Return the effects of its last call, which are still to be applied, or None if the pack ends."""
         with self._runner.packing(self._draft, self._context, self._budget) as transaction:
-            try:
-                for call in calls:
-                    if not self._isolation.run(self._run_call, transaction, call):
-                        return None
-                    count += 1
-                    if not transaction.settle():
-                        break
-                effects = self._runner.effects_of(transaction)
-                self._budget.check()
-            except KeyboardInterrupt:
-                raise
-            except BaseException:  # noqa: BLE001 - the call gets its error when it is sent alone
-                return None
-        return (count, effects) if count else None
+            for call in calls:
+                effects = self._isolation.run(self._run_call, transaction, call)
+                if effects is None or self._size > room:
+                    return None
+                self._total.changes += effects.changes
+                self._total.events += effects.events
+                self._total.change_counts.append(len(effects.changes))
+                self._draft.event_revision += len(effects.events)
+                if not transaction.advance(effects.changes):
+                    return effects
+        return None
 
-    def _run_call(self, transaction: Transaction, call: bytes) -> bool:
-        return self._runner.run_packed(transaction, self._admit(call))
+    def _run_call(self, transaction: Transaction, call: bytes) -> CommandEffects | None:
+        """Count the size of a call's effects, and return them if it has succeeded."""
+        try:
+            effects = self._runner.run_packed(transaction, self._admit(call))
+            self._size += len(encode_effects(effects))
+            self._budget.check()
+        except KeyboardInterrupt:
+            raise
+        except BaseException:  # noqa: BLE001 - the call gets its error when it is sent alone
+            return None
+        return effects if effects.status is CommandStatus.SUCCEEDED else None
 
-
-def _while_time_is_left(calls: Iterable[bytes], election_timeout: float) -> Iterator[bytes]:
-    until = time.perf_counter() + _FRACTION * election_timeout
-    cpu_until = time.thread_time() + _CPU_SECONDS
-    for call in calls:
-        yield call
-        if time.perf_counter() > until or time.thread_time() > cpu_until:
-            return
+    def _within_limits(self, calls: Iterable[bytes], election_timeout: float) -> Iterator[bytes]:
+        started = time.perf_counter()
+        cpu_until = time.thread_time() + _CPU_SECONDS
+        for call in calls:
+            yield call
+            elapsed = time.perf_counter() - started
+            if self._size >= _ENOUGH_BYTES or elapsed > _FRACTION * election_timeout:
+                return
+            # Reading the CPU time is a system call.
+            if elapsed > _CPU_SECONDS and time.thread_time() > cpu_until:
+                return

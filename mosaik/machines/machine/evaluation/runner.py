@@ -501,8 +501,7 @@ class Runner:
             raise AdditionNotInForce.of(f"its result needs the retirement of {field}")
         try:
             result = handler.run(self._machine, command)
-            if not transaction.is_packed:  # There, `settle` or `changes` does it.
-                transaction.update_indexes(is_final=True)
+            transaction.update_indexes(is_final=True)
         except Rejected as rejection:
             # The application has not decided this, and no caller would learn of it.
             if isinstance(rejection, DuplicateKey) and not has_caller:
@@ -526,12 +525,6 @@ class Runner:
             raise CodecError(f"the command returned a {kind.__name__}; raise it instead")
         elif type(result) is str or not is_own_cell(result):
             result = self._encode_result(copy_value(result))
-        if transaction.is_packed:
-            return CommandEffects(CommandStatus.SUCCEEDED, result)
-        return self.effects_of(transaction, result)
-
-    def effects_of(self, transaction: Transaction, result: Any = None) -> CommandEffects:
-        """Return the effects of a transaction whose commands have succeeded."""
         changes = transaction.changes()
         if self._has_pending_arguments and (transaction.timers or transaction.tasks):
             changes += set_marks(transaction.access.rows, [ARGUMENTS_MARK])
@@ -541,7 +534,7 @@ class Runner:
     def packing(
         self, draft: Draft, context: ApplyContext, budget: Budget
     ) -> Generator[Transaction]:
-        """Open a transaction for `run_packed`. It leaves the draft as it was."""
+        """Open a transaction for `run_packed`. Only `Transaction.advance` changes the draft."""
         transaction = self._begin(draft, context, budget, self._in_force)
         transaction.is_packed = True
         try:
@@ -549,11 +542,10 @@ class Runner:
         finally:
             self._end(transaction)
 
-    def run_packed(self, transaction: Transaction, command: Any) -> bool:
-        """Run a command of a pack. Return False if it was rejected, and raise if it has failed."""
+    def run_packed(self, transaction: Transaction, command: Any) -> CommandEffects:
+        """Run a command of a pack, and raise if it has failed."""
         assert transaction.context is not None
-        effects = self._evaluate(transaction, command, None, transaction.context.version)
-        return effects.status is CommandStatus.SUCCEEDED
+        return self._evaluate(transaction, command, None, transaction.context.version)
 
     def _encode_result(self, result: Any) -> bytes:
         if not (encoded := self.returned.logged.encode(result)):

@@ -12,10 +12,10 @@ its head, so that code which lacks the attribute finds nothing of it.
 The annotation decides how a value is written, but the head decides how it is read. So a release may change
 the type of a key to one that needs the other form.
 
-The commands of a pack share a transaction, and `settle` separates each from the next.
+The commands of a pack share a transaction, and `advance` separates each from the next.
 
 `close` undoes what the views wrote, whether the command succeeded or not. The rows advance only by
-`Rows.apply`, on the leader as on any member.
+`Rows.apply`, on the leader as on any member, or by `advance`, which has the same result.
 """
 
 from collections import defaultdict, deque
@@ -28,7 +28,6 @@ from mosaik.encoding.annotations import annotations_within, class_in
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.cells import (
     intern_headers,
-    is_own_cell,
     is_same_cell,
 )
 from mosaik.machines.machine.declarations.schedule import TimerChanges
@@ -76,6 +75,7 @@ class Transaction:
     __slots__ = (
         "_copied",
         "_indexes",
+        "_interned",
         "_loaded",
         "_opened",
         "_values",
@@ -110,6 +110,8 @@ class Transaction:
         #: A container that its assignment replaced by a sorted copy, and what it held then.
         self._copied: dict[str, tuple[Any, Any]] = {}
         self._indexes: IndexKeeper | None = None
+        #: How many of the headers of `access` earlier commands of a pack have stored.
+        self._interned = 0
 
     def keep_indexes(self, scope: IndexScope) -> None:
         """Maintain the indexes, which are otherwise read as plain tables. Call it first."""
@@ -301,7 +303,7 @@ class Transaction:
             guard.require_storable(changes, access)
             marks = (self._workspace.marks.get(name, ()) for name in self._values)
             changes += set_marks(access.rows, chain.from_iterable(marks))
-        if changes and access.headers:
+        if changes and len(access.headers) > self._interned:
             changes += intern_headers(access.rows, access.headers)
         if self.timers is not None:
             changes += self.timers.changes()
@@ -311,32 +313,38 @@ class Transaction:
             )
         return changes
 
-    def settle(self) -> bool:
-        """Prepare for another command, which must find what a transaction of its own would load.
+    def advance(self, changes: list[Change]) -> bool:
+        """Apply the `changes` of a command, and let another find what a transaction of its own would load.
 
-        That is possible if the commands have only used rows and atoms, under the schema of this code.
-        Otherwise do nothing and return False, and `changes` must follow. Raise what `changes` would raise.
+        The views stay open and keep their writes. That is possible if each still stands for the rows of its
+        attribute, under the schema of this code. Otherwise do nothing and return False.
         """
         access, workspace = self.access, self._workspace
         if workspace.write_guard or workspace.conversion or self.timers is not None or self.tasks:
             return False
-        views: list[tuple[Any, Elements]] = []
+        views: dict[str, Elements] = {}
         for name, value in self._values.items():
-            if not isinstance(value, ContainerView):
-                if not is_own_cell(value):
+            if isinstance(value, ContainerView):
+                views[name] = elements = elements_of(value)
+                if elements.origin != name or not elements.rows.count:
                     return False
-            elif (elements := elements_of(value)).origin == name:
-                views.append((value, elements))
-            else:
-                return False
-        self._require_no_lost_write()
-        if self._indexes is not None and not self._indexes.settle():
+        if len(views) != len(self._opened) or access.lent:
             return False
-        for view, elements in views:
-            access.claim(id(view), (str, elements.where))
-        for _, elements in views:
-            elements.settle()
+        if self._indexes is not None and not self._indexes.resume():
+            return False
+        unwritten = [it for it in changes if it[1] not in views or views[it[1]].has_object(it[2])]
+        for elements in self._opened:
+            elements.keep_writes()
+        access.rows.apply(unwritten)
         access.release_claims()
+        if changes:
+            self._interned = len(access.headers)
+        for name in self._values.keys() - views.keys():
+            del self._values[name]
+        self._loaded.clear()
+        self._copied.clear()
+        self.revision += len(self.events)
+        self.events = []
         return True
 
     def kept_defaults(self) -> list[Change]:

@@ -114,15 +114,13 @@ class IndexKeeper:
             for index in self._scope.indexes.values():
                 self._update_unfinished(index)
 
-    def settle(self) -> bool:
-        """Update all indexes for `Transaction.settle`, or return False if one may be unfinished."""
+    def resume(self) -> bool:
+        """After `finish`, prepare for the next command, or return False if an index may be unfinished."""
         if self._marks or SWEEPS in self._access.rows.heads:
             return False
-        for name, index in self._scope.indexes.items():
-            if self._is_due(index):
-                self._get(name)
-                self._refresh(index)
-                self._trackers[name].forget_records()
+        self._is_final = False
+        for tracker in self._trackers.values():
+            tracker.forget_records()
         return True
 
     def _update_unfinished(self, index: DeclaredIndex) -> None:
