@@ -205,9 +205,8 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         """
         target: Any = self._unwrap()
         rows: Import = target._start_import(skip, timeout, on_progress, on_rejected)
-        limit = self._limit(
-            wait_failure, 2 * timeout
-        )  # A round may wait for a pack, and then for rows.
+        # A round may wait for a pack, and then for rows.
+        limit = self._limit(wait_failure, 2 * timeout)
         return rows.run_blocking(commands, lambda: current().run(rows.send, limit=limit))
 
 

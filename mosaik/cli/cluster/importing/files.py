@@ -114,6 +114,8 @@ class _Csv(RowFile):
                 f"the row has {len(texts)} cells, and the header has {len(self._names)}; separate "
                 "cells with commas, and put quotes around a cell that contains one"
             )
+        if '"' not in source:
+            return {name: text or None for name, text in zip(self._names, texts, strict=True)}
         # Before Python 3.13, the module `csv` does not tell an empty cell from "".
         cells: dict[str, Any] = {}
         at = 0
