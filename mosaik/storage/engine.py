@@ -201,12 +201,19 @@ class HasEpoch(Protocol):
         ...
 
 
+class Decoders(dict[bytes, Callable[[bytes], Any]]):
+    """For each log, the function with which `Batch.commands` decodes."""
+
+    #: True once the store has called `Batch.commands`.
+    are_used = False
+
+
 @runtime_checkable
 class Adapter(Protocol):
     """The extra members of the `Engine` that runs an application's `Storage`."""
 
-    #: For each log, the function with which `Batch.commands` decodes. The framework fills it.
-    decoders: dict[bytes, Callable[[bytes], Any]]
+    #: The framework fills it.
+    decoders: Decoders
     #: Set by the framework. `Batch.commands` then raises.
     is_encrypted: bool
 

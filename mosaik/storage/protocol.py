@@ -67,7 +67,7 @@ class Batch(msgspec.Struct, Generic[C_co], frozen=True, kw_only=True, dict=True)
     def commands(self) -> Iterator[tuple[int, C_co]]:
         """Decode the commands in `entries`, and yield each with its index there.
 
-        The rows of an import share entries, so several commands may have the same index.
+        Each has an index of its own, unless a leader with another kind of store has packed an import.
 
         They are appended, not applied: a later batch may delete or replace one, a retried command may
         occur twice, and the state machine may reject any. Entries without a command of the application

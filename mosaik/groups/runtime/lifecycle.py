@@ -397,6 +397,7 @@ class RunningGroup:
             self.files.attach(opened)
             self.guard.attach(opened.describe().url, opened.logs_with_commands)
             self._allow_witnesses(opened)
+            self.host.applier.decoders = opened.store.decoders
             self._driver.attach(core, opened)
             self._repair_fetcher.reader = opened.read_for_repair
             if self.shipper is not None:

@@ -9,6 +9,7 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
 from mosaik.schema.calls.pack import Pack, logged_calls
+from mosaik.storage.engine import Decoders
 from mosaik.storage.protocol import Batch, command_type_of
 
 
@@ -16,7 +17,7 @@ class CommandSource:
     """A base class for the engines that pass batches to a store. `Adapter` describes the attributes."""
 
     def __init__(self, store: object) -> None:
-        self.decoders: dict[bytes, Callable[[bytes], Any]] = {}
+        self.decoders = Decoders()
         self.is_encrypted = False
         self._command_type = command_type_of(store)
 
@@ -31,6 +32,7 @@ class CommandSource:
                     "batch.commands() is not available with an encryption key, because a store must "
                     "not see plaintext; store only batch.entries, or use no key"
                 )
+            self.decoders.are_used = True
             return self._decode(entries())
 
         vars(batch)["source"] = source

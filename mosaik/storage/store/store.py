@@ -50,7 +50,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage.contract import Capability, Description, LogIdentity
-from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch, Rewrites
+from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Decoders, Engine, HasEpoch, Rewrites
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.file_guard import FileGuard
@@ -110,7 +110,7 @@ class EngineStore:
         self._engine: Engine | None = engine
         self.remote: Final = engine if isinstance(engine, HasEpoch) else None
         #: See `Adapter.decoders`. Other engines do not read it.
-        self.decoders: Final = engine.decoders if isinstance(engine, Adapter) else {}
+        self.decoders: Final = engine.decoders if isinstance(engine, Adapter) else Decoders()
         self.key: Final = key
         self._watermark = watermark
         self._on_release = released

@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 from math import inf
 from pathlib import Path
 from typing import Any, assert_type
+from unittest.mock import PropertyMock
 
 import msgspec
 import pytest
@@ -19,6 +20,7 @@ from mosaik.machines import Counter, Map
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.storage import Batch, Storage, open_storage
+from mosaik.storage.engine import Decoders
 from tests.groups.fakes import fast
 from tests.storage.adapter.stores import DictStore
 from tests.storage.support import PEER, identity
@@ -90,9 +92,12 @@ class Tally(Machine, name="tally"):
         self.total += amount
 
 
-async def test_commands_of_an_import_come_once_each_and_share_indexes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_leaders_store", [True, False])
+async def test_commands_of_an_import_come_once_each_and_share_indexes_only_under_another_store(
+    is_leaders_store: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if not is_leaders_store:
+        monkeypatch.setattr(Decoders, "are_used", PropertyMock(return_value=False))
     monkeypatch.setattr(importing, "_ROUND_TIME", inf)
     store: Any = Audited()
     rows = [Tally.add(-1 if it == 20 else it) for it in range(200)]
@@ -102,7 +107,7 @@ async def test_commands_of_an_import_come_once_each_and_share_indexes(
         group = builder.with_state_machine(Tally()).with_log_storage(store).join()
         await group.execute_each(rows, on_rejected=lambda _row, _error: None)
     assert [command for _, command in store.seen] == rows
-    assert len({index for index, _ in store.seen}) < len(rows)
+    assert (len({index for index, _ in store.seen}) == len(rows)) == is_leaders_store
 
 
 class Alarm(Machine, name="alarm"):

@@ -197,10 +197,10 @@ class Tip(Executor):
         return evaluated
 
     def _run_pack(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
-        """Run a pack, or none of its calls if it has stalled before."""
+        """Run a pack, or none of its calls if it has stalled before or the store lists the commands."""
         started = time.perf_counter()
         calls: list[bytes] = []
-        if number not in self._slow:
+        if number not in self._slow and not self._applier.decoders.are_used:
             with suppress(CodecError):
                 calls = calls_in(payload)
         isolation = self._applier.isolation
