@@ -60,6 +60,8 @@ ELSEWHERE = {
     Property.WHOLE_MIGRATION,
     Property.TASK_RUN,
     Property.TASK_RESULT,
+    Property.LOG_DECIDES_KEYS,
+    Property.PURGED_STAYS_ERASED,
 }
 
 
