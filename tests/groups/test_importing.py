@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from itertools import count
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -105,9 +106,7 @@ def test_rows_are_applied_once_and_in_order_when_the_leader_crashes(
     """The packs start with entry 8. The third fails, so that its rows follow one by one."""
 
     async def work(handle: Any) -> Any:
-        return await handle.execute_each(
-            adds(200, rejected=50), on_rejected=lambda _row, _error: None
-        )
+        return await handle.execute_each(adds(200, rejected=50), on_rejected=Mock())
 
     with with_clients(Journal) as (cluster, clients):
         process = clients.new(timeout=60)
