@@ -218,14 +218,28 @@ def test_leader_that_has_not_applied_the_purge_logs_no_argument(kind: Any, is_ne
     ("is_new", "bug"),
     [
         (True, edits(RepeatFilter._must_wait, "last.term != view.term", "False")),
-        (False, edits(RepeatFilter._must_wait, "last.index < self._purge_index", "False")),
+        (False, edits(RepeatFilter._is_unapplied, "key in unapplied", "False")),
     ],
 )
-def test_leader_that_does_not_wait_logs_the_argument(
+def test_leader_that_ignores_unapplied_keys_logs_the_argument(
     is_new: bool, bug: Change, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bug.plant(monkeypatch)
     assert _repeat_at_a_lagging_leader(PlainNames, is_new=is_new) == 2
+
+
+@both_kinds
+def test_first_use_and_repeat_that_arrive_together_log_the_argument_once(kind: Any) -> None:
+    with simulated(kind) as cluster:
+        for node in (cluster.leader, cluster.followers[0]):
+            cluster.execute(node, kind.add("begins the session"))
+        calls = [
+            execute(cluster, node, kind.add(MARK), idempotency_key=node.name)
+            for node in (cluster.leader, cluster.followers[0])
+            for _ in range(2)
+        ]
+        assert len({cluster.finish(each).result for each in calls}) == 2
+        assert count_marked(cluster) == 2
 
 
 def test_leader_that_is_being_restored_refuses_the_commands_of_sessions(
@@ -244,13 +258,15 @@ def test_leader_that_is_being_restored_refuses_the_commands_of_sessions(
 
 def test_commands_behind_a_waiting_one_keep_their_order() -> None:
     with simulated(PlainNames) as cluster:
-        node = cluster.followers[0]
-        with lagging(cluster, cluster.leader):
-            begin_purge(cluster, node)
+        slow, node = cluster.followers
+        with lagging(cluster, slow):
+            start(cluster, cluster.leader, lambda it: it.transfer_leadership(slow.peer_id))
+            cluster.run_until(lambda: slow.is_leader)
             keyed = execute(cluster, node, Add("first"), idempotency_key="key")
             cluster.run_for(0.05)
             fed = start(cluster, node, lambda group: group.feed(Add("second")))
             cluster.run_for(0.1)
+            assert not fed.done()
         assert cluster.finish(keyed) < cluster.finish(fed)
 
 

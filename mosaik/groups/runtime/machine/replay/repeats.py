@@ -3,29 +3,30 @@
 Theory of operation
 -------------------
 A purge erases the arguments of earlier commands, and a repeat of one must not write them again. So the
-leader looks each command up in its applied session table. If the sequence number or the idempotency key is
-used up, it logs only the header.
+leader looks each command up in its applied session table, and among the keys that it has appended since. If
+the sequence number or the idempotency key is used up, it logs only the header.
 
 That is a guess, because the table lags behind the log. The log decides, and both mistakes are safe. A
 repeat that keeps its command is skipped as usual. A new command that has lost it is skipped too, uses up
 nothing, and is sent again. That happens if its key expires on the way.
 
 The first mistake must not happen across a purge. So a batch waits, with all batches behind it, while the
-table may lack commands from before one:
+leader may not know commands from before one:
 
 * A member that has done its part of a purge has a snapshot from after its beginning. The commands of
   sessions wait until the state is restored from that.
 * A key may be repeated at any time, also while only the other members have done their part. So a command
-  with a key also waits until the entries of earlier terms and all steps of a purge are applied.
+  with a key also waits until the entries of earlier terms are applied.
 
 A `Machine` needs none of this. Its leader has the session table as of the end of its log.
 """
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
+from math import inf
 from typing import Final, NamedTuple
 
 from mosaik.consensus import Accepted, Refused, Submit
@@ -47,6 +48,9 @@ from mosaik.storage.page_file import UnreadablePage
 _MAX_WAITING_BYTES: Final = 256 << 20
 #: Keys are looked up this many milliseconds before the estimated log time, which may be ahead of an entry's.
 _MARGIN_MS: Final = 1000
+
+#: The hashes of an idempotency key and its command, and the caller's name.
+_Key = tuple[bytes, str]
 
 
 class _Batch(NamedTuple):
@@ -70,8 +74,9 @@ class RepeatFilter:
         self._waiting_bytes = 0
         self._refuse_at = 0.0
         self._leadership: LeaderTerm | None = None
-        #: The end of the last batch in this term that has a step of a purge.
-        self._purge_index = 0
+        #: The keys that this term has appended with their commands, oldest first, and the last index of
+        #: each one's batch. That is infinite until the core has replied.
+        self._unapplied: Final = OrderedDict[_Key, float]()
 
     def submit(
         self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
@@ -90,7 +95,7 @@ class RepeatFilter:
         """Refuse the waiting batches if the term in which they arrived has ended."""
         if (leadership := self._port.leadership) != self._leadership:
             self._leadership = leadership
-            self._purge_index = 0
+            self._unapplied.clear()
             self._refuse_waiting("this replica is not the leader")
 
     def advance(self) -> None:
@@ -110,21 +115,27 @@ class RepeatFilter:
 
     def _try_append(self, batch: _Batch) -> bool:
         """Pass a batch to the core. Return False if it must wait."""
-        payloads, reply = list(batch.payloads), batch.reply
+        payloads = list(batch.payloads)
+        keys: dict[_Key, float] = {}
         at = 0
         while at < len(payloads):
             if at + 1 < len(payloads) and (count := self._count_new(payloads, at)):
                 at += count
                 continue
             header, _ = unwrap(payloads[at])
-            if header is not None and header.op is SessionOp.PURGE:
-                reply = partial(self._on_purge_step, batch.reply)
-            elif header is not None and header.op is SessionOp.COMMAND:
+            if header is not None and header.op is SessionOp.COMMAND:
                 if self._must_wait(header):
                     return False
-                if self._is_repeat(header):
+                key = header.key, header.caller
+                if key in keys or self._is_repeat(header):
                     payloads[at] = without_command(payloads[at])
+                elif header.key:
+                    keys[key] = inf
             at += 1
+        reply = batch.reply
+        if keys:
+            self._unapplied.update(keys)
+            reply = partial(self._on_reply, keys, reply)
         token = self._port.expect(reply)
         self._port.inbox.append(Submit(token, payloads, is_forwarded=batch.is_forwarded))
         return True
@@ -150,10 +161,11 @@ class RepeatFilter:
         view, last = self._port.view, self._applier.last_id
         if view is None or not view.is_leader:
             return False  # The core refuses it.
-        is_behind = last.term != view.term or last.index < self._purge_index
-        return not self._is_restored() or (bool(header.key) and is_behind)
+        return not self._is_restored() or (bool(header.key) and last.term != view.term)
 
     def _is_repeat(self, header: SessionHeader) -> bool:
+        if header.key and self._is_unapplied((header.key, header.caller)):
+            return True
         core, time_ms = self._port.core, 0
         if header.key and core is not None:
             time_ms = self._applier.context_at(core.log_time(self._clock()) - _MARGIN_MS).time_ms
@@ -162,7 +174,18 @@ class RepeatFilter:
         except UnreadablePage:
             return True  # The other members can tell.
 
-    def _on_purge_step(self, reply: Callable[[Reply], None], answer: Reply) -> None:
-        if isinstance(answer, Accepted):
-            self._purge_index = answer.first + answer.count - 1
+    def _is_unapplied(self, key: _Key) -> bool:
+        unapplied, applied = self._unapplied, self._applier.applied
+        while unapplied and next(iter(unapplied.values())) <= applied:
+            unapplied.popitem(last=False)
+        return key in unapplied
+
+    def _on_reply(
+        self, keys: Iterable[_Key], reply: Callable[[Reply], None], answer: Reply
+    ) -> None:
+        for key in keys:
+            if isinstance(answer, Accepted):
+                self._unapplied[key] = answer.first + answer.count - 1
+            else:
+                self._unapplied.pop(key, None)
         reply(answer)
