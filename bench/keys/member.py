@@ -15,16 +15,13 @@ import time
 import tracemalloc
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import asynccontextmanager, suppress
-from datetime import UTC, datetime
-from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 from uuid import NAMESPACE_OID, uuid5
 
-from pydantic import BaseModel
-
+from bench.keys.meter import Entry, Meter
 from bench.stalls.loopwatch import LoopWatch, worst
-from mosaik import ConsensusConfig, Group, GroupKey, Machine, Network, command
+from mosaik import ConsensusConfig, Group, GroupKey, Network
 from mosaik.errors import ResultUnavailable
 
 IN_FLIGHT: Final = 50
@@ -35,38 +32,6 @@ _TIMEOUT: Final = 600.0
 _OLD_MAX_KEYS: Final = 10**7
 
 _Group = Group[Any, Any, Any]
-
-
-class Entry(BaseModel):
-    """The result of each command: seven fields, and about 160 bytes as JSON."""
-
-    event_id: str
-    metric: str
-    units: int
-    tenant: str
-    number: int
-    at: datetime
-    cost: Decimal
-
-
-class Meter(Machine, name="meter"):
-    """A machine whose state does not grow, so that only the keys do."""
-
-    last_number: int = 0
-
-    @command
-    def record(self, event_id: str) -> Entry:
-        """Number an event."""
-        self.last_number += 1
-        return Entry(
-            event_id=event_id,
-            metric="calls",
-            units=3,
-            tenant="acme",
-            number=self.last_number,
-            at=datetime.now(UTC),
-            cost=Decimal("0.006"),
-        )
 
 
 @asynccontextmanager

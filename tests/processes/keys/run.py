@@ -20,13 +20,13 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from bench.keys.meter import Entry, Meter
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError, Offline, OutcomeUnknown, ResultUnavailable, StorageError
 from mosaik.groups.status.reports import GroupReport
 from mosaik.testing import Cluster, ClusterNode
 from tests.docs.pages import ROOT
 from tests.groups.runtime.snapshots.paged_shop import flip_bits
-from tests.processes.keys.machine import Entry, Meter
 
 T = TypeVar("T")
 

@@ -9,6 +9,8 @@ from mosaik import Machine, command, query
 
 
 class Entry(BaseModel):
+    """The result of each command: seven fields, and about 160 bytes as JSON."""
+
     event_id: str
     metric: str
     units: int
@@ -19,10 +21,13 @@ class Entry(BaseModel):
 
 
 class Meter(Machine, name="meter"):
+    """A machine whose state does not grow, so that only the keys do."""
+
     last_number: int = 0
 
     @command
     def record(self, event_id: str) -> Entry:
+        """Number an event."""
         self.last_number += 1
         return Entry(
             event_id=event_id,
@@ -36,4 +41,5 @@ class Meter(Machine, name="meter"):
 
     @query
     def count(self) -> int:
+        """Return the number of events."""
         return self.last_number
