@@ -11,6 +11,7 @@ from unittest.mock import patch
 from mosaik import Group
 from mosaik.machines import KeyValue, StateMachine
 from tests.simulation.scenario import Scenario
+from tests.simulation.world import client as client_module
 from tests.simulation.world import node as node_module
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.node import SimNode
@@ -127,7 +128,11 @@ def simulated(
         return machine()
 
     cluster = Cluster(seed, snapshot_entries)
-    with patch.object(node_module, "RecordingMap", create_machine), cluster.world.activate():
+    with (
+        patch.object(node_module, "RecordingMap", create_machine),
+        patch.object(client_module, "RecordingMap", create_machine),
+        cluster.world.activate(),
+    ):
         for _ in range(3):
             cluster.world.add_node().start()
         cluster.run_until(lambda: all(node.group is not None for node in cluster.nodes))

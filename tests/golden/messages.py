@@ -24,9 +24,10 @@ from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.runtime.purge.progress import PurgeReport
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.machines.machine.evaluation.effects import CommandEffects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffects
 from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives.testimony import Testimony
+from mosaik.schema.calls import pack
 from mosaik.state_machine.values import classes
 from mosaik.storage.store.format.metadata import RecordCodec
 from tests.fuzz.examples import encodings
@@ -68,6 +69,8 @@ def codecs() -> dict[str, Codec[Any]]:
             found[f"{type(machine).__name__}.{part}"] = Codec(getattr(machine, f"{part}_type"))
     found["KeyValue.result"] = Codec(KeyValue().result_type)
     found["effects"] = Codec(CommandEffects)
+    found["effects of a pack"] = Codec(PackEffects)
+    found["outcome of a pack"] = Codec(pack._Outcome)
     found["testimony"] = Codec(Testimony)
     found["task"] = Codec(TaskState)
     found["class in a value"] = Codec(classes.Header)

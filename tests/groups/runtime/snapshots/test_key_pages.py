@@ -4,7 +4,6 @@ import asyncio
 import errno
 import os
 import shutil
-import threading
 from collections.abc import AsyncIterator, Iterable, Iterator
 from pathlib import Path
 from typing import Any, ClassVar
@@ -17,7 +16,7 @@ from mosaik.admin.reset import apply_reset, plan_reset
 from mosaik.cli import main
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.config import MIN_ROW_MEMORY
-from mosaik.errors import GroupTerminated, ResultUnavailable, TooManyKeys
+from mosaik.errors import GroupTerminated, OutcomeUnknown, ResultUnavailable, TooManyKeys
 from mosaik.groups.runtime.machine.keys import pages, results, table
 from mosaik.groups.runtime.machine.session_table import SessionImage
 from mosaik.groups.runtime.purge.member import Purger
@@ -265,12 +264,13 @@ async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(node: Node) -
     node.kind = "StateMachine"
     await node.start()
     await node.write(20)
-    snapshot, busy, overlaps = Counter.snapshot, threading.Lock(), list[bool]()
+    snapshot, running, overlaps = Counter.snapshot, list[Counter](), list[bool]()
 
     def alone(machine: Counter) -> Iterator[bytes]:
-        overlaps.append(not busy.acquire(blocking=False))
+        overlaps.append(bool(running))
+        running.append(machine)
         yield from snapshot(machine)
-        busy.release()
+        running.pop()
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Counter, "snapshot", alone)
@@ -544,5 +544,6 @@ async def test_planted_bug_is_found(
     check: Any, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     BUGS[check].plant(monkeypatch)
-    with pytest.raises((AssertionError, GroupTerminated, ResultUnavailable, TimeoutError)):
+    failures = AssertionError, GroupTerminated, OutcomeUnknown, ResultUnavailable, TimeoutError
+    with pytest.raises(failures):
         await check(node)

@@ -239,7 +239,7 @@ BUGS: dict[Any, Change] = {
         Tip._finish_run, "self._pool.require_intact()", "pass"
     ),
     test_query_that_swallows_a_bad_page_is_refused: edits(
-        Runner.query, "self.pages.pool.require_intact()", "pass"
+        Runner.query, "self.rows.pool.require_intact()", "pass"
     ),
     test_weak_query_sees_no_earlier_state_during_a_rebuild: edits(
         PageFiles.rebuild, "= max(", "= min("
