@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from math import inf
 from typing import Any, Final, Generic, TypeVar, cast, overload
 
@@ -43,6 +44,7 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 T = TypeVar("T")
+M_co = TypeVar("M_co", bound=StateMachine[Any, Any, Any], covariant=True)
 _Factory = Callable[[], StateMachine[Any, Any, Any]]
 
 _START_MS: Final = 1_700_000_000_000
@@ -56,7 +58,7 @@ class StateChanged(AssertionError):
     """A query changed the state, or a command of a `StateMachine` did before it raised `Rejected`."""
 
 
-class MachineHarness(Generic[C, Q, R]):
+class MachineHarness(Generic[M_co]):
     """Runs a state machine as a group would, and checks it after every call.
 
     Commands pass through the real codec and the version check. The state and the results of a `Machine`
@@ -67,22 +69,31 @@ class MachineHarness(Generic[C, Q, R]):
     which is restored from a snapshot just before if it supports snapshots. The two must agree. These
     checks read the whole state, so keep it small.
 
+    Annotate a fixture or a helper with the class of the machine, as in ``MachineHarness[Seats]``.
+
     Args:
         factory: Returns a new machine on each call, such as the class of a `Machine`.
         version: The version in force at the start. By default it is the machine's newest.
+        start: The log time at the start, with a time zone. Periodic tasks are planned from it. By default
+            it is 2023-11-14 22:13:20 UTC.
 
     Attributes:
-        machine: The machine under test.
         version: The version in force.
-        time_ms: The log time of the next command, in Unix milliseconds. Only the test changes it.
-            An assignment fires no timer; `advance` does.
+
+    Raises:
+        ConfigError: `factory` is an instance, the machine lacks the `version`, or `start` has no time zone.
     """
 
     def __init__(
-        self, factory: Callable[[], StateMachine[C, Q, R]], *, version: int | None = None
+        self,
+        factory: Callable[[], M_co],
+        *,
+        version: int | None = None,
+        start: datetime | None = None,
     ) -> None:
         self.version = 1
-        self.time_ms = _START_MS
+        self._time_ms = _START_MS if start is None else _milliseconds_of(start)
+        self._is_clock_set = start is not None
         self._index = 0
         #: The outcome of a run whose command waits for `upgrade`.
         self._outcome: Any = None
@@ -102,31 +113,62 @@ class MachineHarness(Generic[C, Q, R]):
             )
         self._factory = factory
         self._isolated = Isolation().run
-        self.machine: Any = factory()
+        self._machine: Any = factory()
         self._twin = factory()
-        self.machine.reset()
+        self._machine.reset()
         self._twin.reset()
-        self._code = kind_of(self.machine).code
-        self._codec = CommandCodec(self.machine)
-        self._decode = Codec[Any](self.machine.command_type).decode
-        internals_of(self.machine).set_query_context(self._context)
-        self._runner = runner_of(self.machine)
+        self._code = kind_of(self._machine).code
+        self._codec = CommandCodec(self._machine)
+        self._decode = Codec[Any](self._machine.command_type).decode
+        internals_of(self._machine).set_query_context(self._context)
+        self._runner = runner_of(self._machine)
         if self._runner is not None:
             self._runner.join(self._context, Budget)
             self._runner.pace = Pace(seconds=inf)
             self._runner.on_modified = _report_modified
+
+    @property
+    def machine(self) -> M_co:
+        """The machine under test. After a `restart` with other code, it is of that code's class."""
+        return cast("M_co", self._machine)
+
+    @property
+    def time_ms(self) -> int:
+        """The log time of the next command, in Unix milliseconds. Only the test changes it.
+
+        An assignment fires no timer; `advance` does. Without `start`, an assignment that comes before
+        any command or `advance` is the start, so periodic tasks are planned from it.
+        """
+        return self._time_ms
+
+    @time_ms.setter
+    def time_ms(self, time_ms: int) -> None:
+        is_start = not self._is_clock_set and not self._index
+        self._time_ms = time_ms
+        self._is_clock_set = True
+        if is_start and self._runner is not None:
+            self._plan_periodic_tasks_again(self._runner)
+
+    def _plan_periodic_tasks_again(self, runner: Runner) -> None:
+        store = TaskStore(runner.rows)
+        if occurrences := [*store.periodic()]:
+            for task in occurrences:
+                store.remove(task)
+            self._put_in_force(self._record)
 
     def _apply(self, machine: Any, payload: bytes, context: ApplyContext) -> Any:
         (result,) = machine.apply_batch([(self._decode(payload), context)])
         return result
 
     def _context(self) -> ApplyContext:
-        return ApplyContext(Cursor(1, self._index), self.time_ms, bytes(32), 0, self.version)
+        return ApplyContext(Cursor(1, self._index), self._time_ms, bytes(32), 0, self.version)
 
     @overload
-    def execute(self, command: Returning[C, T]) -> T: ...
+    def execute(
+        self: "MachineHarness[StateMachine[C, Any, Any]]", command: Returning[C, T]
+    ) -> T: ...
     @overload
-    def execute(self, command: C) -> R: ...
+    def execute(self: "MachineHarness[StateMachine[C, Any, R]]", command: C) -> R: ...
     def execute(self, command: Any) -> Any:
         """Apply a command and return its result. An exception that would fail it is raised as is.
 
@@ -157,12 +199,12 @@ class MachineHarness(Generic[C, Q, R]):
 
     def _replay(self, command: Any, payload: bytes, context: ApplyContext) -> Any:
         """Apply the command of a `StateMachine` to both replicas, and compare them."""
-        if self.machine.supports_snapshots:
+        if self._machine.supports_snapshots:
             self._twin = self._factory()
-            self._twin.restore(iter(list(self.machine.snapshot())))
-        before = _state_of(self.machine)
+            self._twin.restore(iter(list(self._machine.snapshot())))
+        before = _state_of(self._machine)
         try:
-            result = self._isolated(self._apply, self.machine, payload, context)
+            result = self._isolated(self._apply, self._machine, payload, context)
         except Exception as error:  # Application code may raise anything.
             error.add_note(
                 f"In a group, {preview(command)} would stop every node that applies it. "
@@ -172,7 +214,7 @@ class MachineHarness(Generic[C, Q, R]):
         if isinstance(result, ERROR_RESULTS):
             self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
         other = self._isolated(self._apply, self._twin, payload, context)
-        differing = _differing(_state_of(self.machine), _state_of(self._twin))
+        differing = _differing(_state_of(self._machine), _state_of(self._twin))
         if differing or digest_of(result) != digest_of(other):
             raise SnapshotDiffers(
                 f"after {preview(command)}, two replicas differ in {differing or 'the result'}. A "
@@ -183,9 +225,9 @@ class MachineHarness(Generic[C, Q, R]):
         return result
 
     @overload
-    def query(self, query: Returning[Q, T]) -> T: ...
+    def query(self: "MachineHarness[StateMachine[Any, Q, Any]]", query: Returning[Q, T]) -> T: ...
     @overload
-    def query(self, query: Q) -> R: ...
+    def query(self: "MachineHarness[StateMachine[Any, Q, R]]", query: Q) -> R: ...
     def query(self, query: Any) -> Any:
         """Return the result of a query.
 
@@ -198,16 +240,16 @@ class MachineHarness(Generic[C, Q, R]):
         self._require_in_force(query)
         if self._runner is not None:
             try:
-                answer = self._isolated(self.machine.query, query)
+                answer = self._isolated(self._machine.query, query)
             except Rejected as rejection:
                 _require_sendable(self._runner, rejection)
                 raise
             _require_sendable(self._runner, answer)
             require_same_answer(self._runner, self._twin, query, answer, self._isolated)
             return answer
-        before = _state_of(self.machine)
+        before = _state_of(self._machine)
         try:
-            return self._isolated(self.machine.query, query)
+            return self._isolated(self._machine.query, query)
         finally:
             self._require_unchanged(before, f"{preview(query)} is a query, but")
 
@@ -217,20 +259,21 @@ class MachineHarness(Generic[C, Q, R]):
         If a timer's command raises anything but `Rejected`, time stops there and the exception is raised.
         As in a group, that timer is tried again after a delay, so call this again to go on.
         """
-        end, runner = self.time_ms + round(seconds * 1000), self._runner
+        end, runner = self._time_ms + round(seconds * 1000), self._runner
         while runner is not None and (timer := runner.next_timer()) and timer.due_ms <= end:
             self._fire_next_timer(runner)
-        self.time_ms = end
+        self._time_ms = end
+        self._is_clock_set = True
 
     def _fire_next_timer(self, runner: Runner) -> None:
         timer = runner.next_timer()
         assert timer is not None
-        self.time_ms = max(self.time_ms, timer.due_ms)
+        self._time_ms = max(self._time_ms, timer.due_ms)
         sweep, firing = find_sweep(runner.rows, timer.key), FireTimer(timer.key)
         if sweep is None or sweep.is_finished:
             self._execute_without_caller(firing)
         else:
-            self.execute(cast("C", firing))  # Even a rejection stops it.
+            self.execute(firing)  # Even a rejection stops it.
 
     def run_backfills(self, rows: int | None = None) -> None:
         """Let log time pass until each `backfill` and the command after it have run.
@@ -252,9 +295,9 @@ class MachineHarness(Generic[C, Q, R]):
                 runner.pace.rows = inf
 
     def _run_sweeps(self, runner: Runner, is_unfinished: Callable[[], object]) -> None:
-        end_ms = self.time_ms + _MAX_SWEEP_MS
+        end_ms = self._time_ms + _MAX_SWEEP_MS
         while is_unfinished():
-            if self.time_ms > end_ms:
+            if self._time_ms > end_ms:
                 raise ConfigError("backfills are still running after 10 minutes of log time")
             self._fire_next_timer(runner)
 
@@ -268,12 +311,12 @@ class MachineHarness(Generic[C, Q, R]):
     @property
     def tasks(self) -> HarnessTasks:
         """The tasks of a `Machine`, as in ``harness.tasks.list(state="failed")``."""
-        return HarnessTasks(self._runner_with_tasks, lambda: self.time_ms, self.execute)
+        return HarnessTasks(self._runner_with_tasks, lambda: self._time_ms, self.execute)
 
     def _runner_with_tasks(self) -> Runner:
         if self._runner is None:
             raise ConfigError(
-                f"only a Machine has tasks, and {type(self.machine).__name__} is none"
+                f"only a Machine has tasks, and {type(self._machine).__name__} is none"
             )
         return self._runner
 
@@ -371,10 +414,10 @@ class MachineHarness(Generic[C, Q, R]):
         return self._record
 
     def _target(self, version: int | None) -> int:
-        target: int = self.machine.version if version is None else version
-        if not self.version <= target <= self.machine.version:
+        target: int = self._machine.version if version is None else version
+        if not self.version <= target <= self._machine.version:
             raise ConfigError(
-                f"version must be from {self.version} to {self.machine.version}, not {target}"
+                f"version must be from {self.version} to {self._machine.version}, not {target}"
             )
         return target
 
@@ -390,7 +433,7 @@ class MachineHarness(Generic[C, Q, R]):
             self.version = record.version
         while self.version < record.version:
             self.version += 1
-            self.machine.migrate(self.version)
+            self._machine.migrate(self.version)
             self._twin.migrate(self.version)
         self._record = record
         self._code.enforce(record)
@@ -412,7 +455,7 @@ class MachineHarness(Generic[C, Q, R]):
                 old schema.
         """
         factory = factory or self._factory
-        old, new = self.machine, factory()
+        old, new = self._machine, factory()
         name = type(new).__name__
         if new.signature() != old.signature():
             raise ConfigError(f"{name} has another name or signature, so it is another machine")
@@ -424,7 +467,7 @@ class MachineHarness(Generic[C, Q, R]):
         chunks = list(old.snapshot())
         self._require_fit(new, chunks)
         self._load(factory)
-        self.machine.restore(iter(chunks))
+        self._machine.restore(iter(chunks))
         self._code.enforce(self._record)
         self._put_in_force(self._code.amended(self._record))
         if not rollout:
@@ -445,15 +488,24 @@ class MachineHarness(Generic[C, Q, R]):
             raise ConfigError(str(error)) from None
 
     def _require_in_force(self, request: Any) -> None:
-        if (required := internals_of(self.machine).required_version(request)) > self.version:
+        if (required := internals_of(self._machine).required_version(request)) > self.version:
             raise VersionNotInForce(
                 f"{preview(request)} needs version {required}, but version {self.version} is in "
                 "force; call upgrade() first"
             )
 
     def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
-        if changed := _differing(before, _state_of(self.machine)):
+        if changed := _differing(before, _state_of(self._machine)):
             raise StateChanged(f"{subject} changed {changed}")
+
+
+def _milliseconds_of(start: object) -> int:
+    if not isinstance(start, datetime) or start.utcoffset() is None:
+        raise ConfigError(
+            "start must be a datetime with a time zone, such as datetime(2027, 1, 15, tzinfo=UTC), "
+            f"not {start!r:.100}"
+        )
+    return round(start.timestamp() * 1000)
 
 
 def _require_sendable(runner: Runner, answer: object) -> None:

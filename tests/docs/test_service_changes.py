@@ -42,7 +42,7 @@ def test_edited_service_with_earlier_orders_does_what_the_page_says(
     source = (ROOT / "examples" / "orders" / "shop.py").read_text()
     old = load("old_shop", source, monkeypatch)
     new = load("new_shop", edited(source), monkeypatch)
-    shop: MachineHarness[Any, Any, Any] = MachineHarness(old.Shop)
+    shop: MachineHarness[Any] = MachineHarness(old.Shop)
     shop.execute(old.Shop.place("ann", old.NewOrder(item="tea")))
     shop.execute(old.Shop.mark_sent(1))
     shop.tasks.cancel(function="send_webhook")

@@ -1,14 +1,12 @@
 """The rules of the queue, without a network or a clock."""
 
-from typing import Any
-
 import pytest
 from jobs import KEEP_SECONDS, MAX_ATTEMPTS, Channel, Expired, Jobs
 
 from mosaik.testing import MachineHarness, check_machine
 
 
-def take(queue: MachineHarness[Any, Any, Any]) -> tuple[int, int] | None:
+def take(queue: MachineHarness[Jobs]) -> tuple[int, int] | None:
     job = queue.execute(Jobs.take(30))
     return None if job is None else (job.id, job.attempt)
 

@@ -55,7 +55,7 @@ class _Handover(NamedTuple):
     log_index: int
 
 
-class _Leader(MachineHarness[Any, Any, Any]):
+class _Leader(MachineHarness[Any]):
     """Takes steps, and keeps their outcomes instead of checking them."""
 
     @property
@@ -65,7 +65,7 @@ class _Leader(MachineHarness[Any, Any, Any]):
 
     def take_over(self, handover: _Handover) -> None:
         self.machine.restore(iter(handover.snapshot))
-        self.time_ms, self._index = handover.time_ms, handover.log_index
+        self._time_ms, self._index = handover.time_ms, handover.log_index
 
     def hand_over(self) -> _Handover:
         return _Handover([*self.machine.snapshot()], self.time_ms, self._index)

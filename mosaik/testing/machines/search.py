@@ -90,7 +90,7 @@ def _time_limit() -> Generator[None]:
         yield
 
 
-class _Run(MachineHarness[Any, Any, Any]):
+class _Run(MachineHarness[Any]):
     """One sequence: its steps and its values."""
 
     def __init__(self, factory: Factory) -> None:

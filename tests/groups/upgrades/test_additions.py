@@ -83,7 +83,7 @@ def test_addition_is_stored_only_once_in_force_and_then_ends_the_way_back(kind: 
     edit, statement, named = ADDITIONS[kind]
     line = attribute("line: deque[int] = deque()")
     old, new = (release(attribute("it: Plan = Plan.FREE"), line, *each) for each in ((), (edit,)))
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(old)
+    harness: MachineHarness[Any] = MachineHarness(old)
     harness.execute(old.run("self.line.extend(range(5))"))
     harness.restart(new, rollout=True)
     with pytest.raises(VersionNotInForce, match=named):
@@ -104,7 +104,7 @@ def test_member_of_a_flag_is_stored_only_once_in_force() -> None:
         for members in ("READ WRITE", "READ WRITE ADMIN")
     )
     statement = new.run("self.orders['b'] = Order(1, May.READ | May.ADMIN)")
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(old)
+    harness: MachineHarness[Any] = MachineHarness(old)
     harness.restart(new, rollout=True)
     harness.execute(new.run("self.orders['a'] = Order(1, May.READ | May.WRITE)"))
     with pytest.raises(VersionNotInForce, match=r"May\.READ\|ADMIN"):
@@ -114,7 +114,7 @@ def test_member_of_a_flag_is_stored_only_once_in_force() -> None:
 
 
 def test_class_without_room_for_what_it_once_stored_is_refused_by_its_name() -> None:
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(OLD)
+    harness: MachineHarness[Any] = MachineHarness(OLD)
     taxed = release(field("def __post_init__(self): self.tax = 1"))
     harness.restart(taxed)
     harness.execute(taxed.run("self.orders['a'] = Order(1)"))
@@ -135,7 +135,7 @@ def test_generic_model_may_become_a_dataclass() -> None:
     model = release(
         *generic, ("@dataclass\nclass Order", "class Order(pydantic.BaseModel, Generic[T])")
     )
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(model)
+    harness: MachineHarness[Any] = MachineHarness(model)
     harness.execute(model.run("self.orders.update(a=Order[int](cents=1), b=Order(cents=2))"))
     harness.restart(release(*generic, ("class Order", "class Order(Generic[T])")))
     assert repr(dict(harness.machine.orders)) == "{'a': Order(cents=1), 'b': Order(cents=2)}"

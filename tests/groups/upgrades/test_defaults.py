@@ -17,7 +17,7 @@ from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, release, version
 from tests.planting import Change, edits, returns
 
-Harness = MachineHarness[Any, Any, Any]
+Harness = MachineHarness[Any]
 
 
 def run(harness: Harness, statement: str) -> None:

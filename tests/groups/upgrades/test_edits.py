@@ -16,7 +16,7 @@ from mosaik.schema.recorded import read_record, require_well_formed, with_conten
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 
-Harness = MachineHarness[Any, Any, Any]
+Harness = MachineHarness[Any]
 MODEL = "@dataclass\nclass Order:", "import pydantic\nclass Order(pydantic.BaseModel):"
 
 

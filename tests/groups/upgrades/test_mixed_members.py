@@ -383,7 +383,7 @@ async def test_query_that_reads_a_new_index_is_critical_only_if_it_worked_before
 
 
 def test_command_cannot_store_what_only_the_recorded_schema_allows() -> None:
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(WIDE)
+    harness: MachineHarness[Any] = MachineHarness(WIDE)
     harness.restart(NARROW, rollout=True)
     with pytest.raises(CodecError, match=r"None in Order\.city cannot be stored"):
         harness.execute(NARROW.run(STORE_NONE))

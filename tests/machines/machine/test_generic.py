@@ -50,7 +50,7 @@ class Points(Cache[str, Point]): ...
     [(Points, Point(1)), (Cache[str, Point], Point(1)), (Cache[str, Guest], Guest(name="ann"))],
 )
 def test_generic_machine_takes_its_types_from_a_subscript_or_a_base(cls: Any, value: Any) -> None:
-    cache = MachineHarness[Any, Any, Any](cls)
+    cache = MachineHarness[Any](cls)
     assert cache.execute(cls.put("a", value=value)) == value
     cache.execute(cls.put_later("b", value))
     cache.restart()

@@ -198,7 +198,7 @@ def test_old_code_restores_a_snapshot_of_new_code_before_the_upgrade() -> None:
 @pytest.mark.parametrize("value", [Guest(name="ann"), Point(1), Booking("ann"), (1, "a")], ids=repr)
 def test_machine_in_a_function_takes_its_types_from_the_arguments(value: Any) -> None:
     cls = cell_of(tuple[int, str] if type(value) is tuple else value.__class__)
-    cell = MachineHarness[Any, Any, Any](cls)
+    cell = MachineHarness[Any](cls)
     cell.execute(cls.push(value))
     assert cell.execute(cls.push(value)) == [value, value]
     assert cell.query(cls.has(value))

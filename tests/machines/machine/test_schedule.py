@@ -61,7 +61,7 @@ class Bell(Machine, name="bell"):
         return self.rung
 
 
-def bell() -> MachineHarness[Any, Any, Any]:
+def bell() -> MachineHarness[Any]:
     harness = MachineHarness(Bell)
     harness.time_ms = 0
     return harness
@@ -92,7 +92,7 @@ def rejection_changes_no_timer() -> None:
     assert harness.query(Bell.heard()) == [("a", 1000)]
 
 
-def failures_in(harness: MachineHarness[Any, Any, Any]) -> list[tuple[str, int, int]]:
+def failures_in(harness: MachineHarness[Any]) -> list[tuple[str, int, int]]:
     return [(it.key, it.due_ms, it.failures) for it in kind_of(harness.machine).failed_timers()]
 
 

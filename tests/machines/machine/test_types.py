@@ -44,6 +44,24 @@ def test_class_access_builds_a_call_and_instance_access_runs_the_method() -> Non
     assert assert_type(MachineHarness(Seats).execute(Seats.reserve("A1")), int) == 1
 
 
+def check_harness(seats: MachineHarness[Seats]) -> None:
+    assert_type(MachineHarness(Seats), MachineHarness[Seats])
+    assert_type(seats.machine.taken, dict[str, str])
+    assert_type(seats.execute(Seats.reserve("A1")), int)
+    assert_type(seats.query(Seats.owner("A1")), str | None)
+    check_harness(MachineHarness(SeatsV3))
+
+    seats.execute(Seats.owner("A1"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
+    seats.query(Seats.reserve("A1"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
+
+
+def check_harness_of_state_machine(numbers: MachineHarness[Map[str, int]]) -> None:
+    assert_type(numbers.execute(Map.Insert("a", 1)), int | None)
+    assert_type(numbers.query(Map.Size()), int)
+
+    numbers.execute(Map.Insert("a", "b"))  # type: ignore[arg-type]  # pyright: ignore[reportCallIssue, reportArgumentType]
+
+
 async def check_machine(network: Network, key: GroupKey) -> None:
     group = network.groups().with_key(key).with_state_machine(Seats()).join()
     assert_type((await group.execute(Seats.reserve("A1", "ann"))).result, int)

@@ -189,7 +189,7 @@ def store_of(of: Any) -> Any:
 def test_value_passes_commands_timers_queries_rows_and_results_unchanged(name: str) -> None:
     of, values = (CASES | DECLARED_ONLY)[name]
     store = store_of(of)
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
+    harness: MachineHarness[Any] = MachineHarness(store)
     for value in values:
         assert exactly(harness.execute(store.put("now", value))) == exactly(value)
         harness.execute(store.put_later("later", value))
@@ -233,7 +233,7 @@ async def test_watcher_without_a_type_gets_a_datetime_with_its_zone(value: Any) 
 
 def test_datetime_in_any_is_refused_unless_it_is_in_utc() -> None:
     store = store_of(dict[str, Any])
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
+    harness: MachineHarness[Any] = MachineHarness(store)
     assert harness.execute(store.put("k", {"at": OFFSET.astimezone(UTC)})) == {"at": OFFSET}
     with pytest.raises(CodecError, match=r"would arrive in UTC.*declare its type"):
         harness.execute(store.put("k", {"at": [OFFSET]}))
@@ -407,7 +407,7 @@ class Pattern(pydantic.BaseModel, use_enum_values=True):
 
 def test_enum_values_in_nested_records_arrive_unchanged_or_are_refused() -> None:
     store = store_of(Pattern)
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
+    harness: MachineHarness[Any] = MachineHarness(store)
     # Pydantic leaves an instance of a dataclass as it is, but gives one that it builds the value.
     pattern = Pattern(stripe=Stripe(Color.RED), spots=[Spot(Color.RED)])
     assert exactly(harness.execute(store.put("a", pattern))) == exactly(pattern)
@@ -418,7 +418,7 @@ def test_enum_values_in_nested_records_arrive_unchanged_or_are_refused() -> None
 
 def test_datetime_of_type_any_may_be_in_the_zone_that_is_named_utc() -> None:
     store, at = store_of(Any), OFFSET.astimezone(ZoneInfo("UTC"))
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
+    harness: MachineHarness[Any] = MachineHarness(store)
     assert harness.execute(store.put("a", at)) == at
     with pytest.raises(CodecError, match="would arrive in UTC"):
         harness.execute(store.put("a", at.astimezone(ZoneInfo("Europe/London"))))

@@ -280,7 +280,7 @@ def _users(cls: Any) -> Any:
 def test_harness_sees_no_change_when_a_query_reads_another_kind(kind: str) -> None:
     cls = ALL[f"mutable {kind}"]
     old, new = _users(ALL["mutable dataclass"]), _users(cls)
-    harness = MachineHarness[Any, Any, Any](old)
+    harness = MachineHarness[Any](old)
     harness.execute(old.add("ann"))
     harness.restart(new)
     assert harness.query(new.get("ann")) == cls(name="ann", age=30)

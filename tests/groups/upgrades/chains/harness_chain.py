@@ -27,7 +27,7 @@ class _HarnessChain:
     def __init__(self, project: Project) -> None:
         self._project = project
         self._old = self._new = self._running = project.in_force
-        self._harness: MachineHarness[Any, Any, Any] = MachineHarness(self._running.shop)
+        self._harness: MachineHarness[Any] = MachineHarness(self._running.shop)
 
     def release(self) -> None:
         project, rng = self._project, self._project.rng

@@ -71,7 +71,7 @@ class Harness:
 
     def __init__(self, release: Release) -> None:
         self.releases = [release]
-        self._harness: MachineHarness[Any, Any, Any] = MachineHarness(release.shop)
+        self._harness: MachineHarness[Any] = MachineHarness(release.shop)
 
     @property
     def release(self) -> Release:

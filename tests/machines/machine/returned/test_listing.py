@@ -42,7 +42,7 @@ SHOP = shop(MORE, STORED)
 
 
 def _run(machine: Any, statement: str) -> Any:
-    return MachineHarness[Any, Any, Any](machine).execute(machine.run(statement))
+    return MachineHarness[Any](machine).execute(machine.run(statement))
 
 
 @pytest.mark.parametrize(

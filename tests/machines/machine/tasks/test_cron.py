@@ -13,7 +13,7 @@ from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks.support import SCRIPT, Bare, refuse
 
 DAY = 86400
-Harness = MachineHarness[Any, Any, Any]
+Harness = MachineHarness[Any]
 
 
 def scheduled(**options: Any) -> type[Bare]:
@@ -42,6 +42,40 @@ async def run_next(harness: Harness) -> datetime:
     with suppress(ConnectionError):
         assert await harness.run_tasks_async(limit=1) == 1
     return SCRIPT.runs[-1][1].scheduled_at
+
+
+JANUARY = datetime(2027, 1, 15, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("is_assigned", [False, True])
+@pytest.mark.parametrize("options", [{"cron": "0 0 1 * *"}, {"every": 17 * DAY}])
+async def test_harness_plans_periodic_tasks_from_its_start(
+    options: dict[str, Any], *, is_assigned: bool
+) -> None:
+    harness = MachineHarness(scheduled(**options), start=None if is_assigned else JANUARY)
+    if is_assigned:
+        harness.time_ms = round(JANUARY.timestamp() * 1000)
+    assert await run_next(harness) == datetime(2027, 2, 1, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("began_with", ["start", "assignment", "advance", "command"])
+async def test_later_assignment_of_the_time_keeps_the_planned_run(began_with: str) -> None:
+    machine = scheduled(cron="0 0 1 * *")
+    harness = MachineHarness(machine, start=JANUARY if began_with == "start" else None)
+    if began_with == "assignment":
+        harness.time_ms += 1
+    elif began_with == "advance":
+        harness.advance(1)
+    elif began_with == "command":
+        assert await harness.run_tasks_async() == 0
+    harness.time_ms += 40 * DAY * 1000
+    assert await harness.run_tasks_async() == 1
+
+
+@pytest.mark.parametrize("start", [JANUARY.replace(tzinfo=None), JANUARY.date(), 1000])
+def test_harness_refuses_start_without_time_zone(start: Any) -> None:
+    with pytest.raises(ConfigError, match="start must be a datetime with a time zone"):
+        MachineHarness(Bare, start=start)
 
 
 @pytest.mark.slow_variants

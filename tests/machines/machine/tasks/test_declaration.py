@@ -39,9 +39,9 @@ def machine_of(body: Callable[[], object], *tasks: Any) -> Any:
     return Probe
 
 
-def after_command(body: Callable[[], object], *tasks: Any) -> MachineHarness[Any, Any, Any]:
+def after_command(body: Callable[[], object], *tasks: Any) -> MachineHarness[Any]:
     machine = machine_of(body, *tasks)
-    harness = MachineHarness[Any, Any, Any](machine)
+    harness = MachineHarness[Any](machine)
     harness.execute(machine.go())
     return harness
 
@@ -83,7 +83,7 @@ def test_mistake_is_refused_with_its_reason(message: str) -> None:
 def test_query_cannot_enqueue() -> None:
     machine = machine_of(lambda: job.enqueue("a"), job)
     with pytest.raises(ConfigError, match="only in a command"):
-        MachineHarness[Any, Any, Any](machine).query(machine.ask())
+        MachineHarness[Any](machine).query(machine.ask())
 
 
 def test_arguments_arrive_as_they_were_at_the_enqueue() -> None:

@@ -222,7 +222,7 @@ def test_rule_holds_and_fails_with_planted_bug(
         scenario(Log(Bank))
 
 
-def ordered(result: object) -> MachineHarness[Any, Any, Any]:
+def ordered(result: object) -> MachineHarness[Any]:
     def body(_: TaskRun) -> object:
         if isinstance(result, Exception):
             raise result
