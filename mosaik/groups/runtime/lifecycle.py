@@ -74,7 +74,7 @@ from mosaik.groups.runtime.file_watch import FileWatch
 from mosaik.groups.runtime.handle_count import HandleCount
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
-from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.log.repair_fetch import RepairFetcher, has_intact_log
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
@@ -221,7 +221,7 @@ class RunningGroup:
         )
         self._repair_fetcher = RepairFetcher(
             port.bonds,
-            lambda: port.view is not None and port.view.last_index > 0,
+            lambda: port.view is not None and has_intact_log(port.view),
             lambda: port.view.pruned_index if port.view is not None else 0,
         )
         self._driver = Driver(

@@ -9,7 +9,7 @@ a different entry recovers, as long as each entry is readable on some replica.
 
 If no peer has the entry, the replica must eventually start without it, because the others may need
 its vote. But giving up helps only if another replica can lead, and one with a corrupt or empty log
-cannot. So a replica that is running with a log (is *participating*) says so in an empty response.
+cannot. So a replica that runs with an intact log (is *participating*) says so in an empty response.
 The requester gives up after `PEER_WAIT` seconds in the presence of such a peer. Otherwise, for
 example while machines start one after another, it waits up to `MAX_WAIT`.
 
@@ -25,6 +25,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakSet
 
+from mosaik.consensus import View
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.wire import RepairRequest, RepairResponse
 from mosaik.primitives.entry import Entry, join_sealed, split_sealed
@@ -42,6 +43,11 @@ _MAX_RESPONSE_BYTES: Final = 16 * SEGMENT_SIZE
 EntriesCallback = Callable[[Sequence[Entry[Any]]], None]
 #: Reads this node's log. It takes the first index, a limit in bytes, and a callback.
 RepairReader = Callable[[int, int, EntriesCallback], None]
+
+
+def has_intact_log(view: View) -> bool:
+    """Return True if a running replica has entries, and has given up none of them as suspect."""
+    return view.last_index > 0 and not view.suspect_index
 
 
 class RepairFetcher:

@@ -124,6 +124,28 @@ async def test_repair_keeps_waiting_while_no_peer_participates(
 
 
 @pytest.mark.slow
+async def test_repair_keeps_waiting_beside_peer_with_suspect_tail(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That peer cannot lead, so no leader would resend what the second replica gives up."""
+    sites = await stopped_sites(world, tmp_path, 3)
+    sites[0].flip(9)
+    sites[1].flip(9)
+    with monkeypatch.context() as patch:
+        patch.setattr(repair_fetch, "MAX_WAIT", 0.5)
+        first = sites[0].join()
+        await until(lambda: first._running.view is not None)  # It has given up the repair.
+    second = sites[1].join()
+    await leave_time(2 * repair_fetch.PEER_WAIT)
+    assert second._running.view is None
+    groups = [first, second, sites[2].join()]
+    for group in groups:
+        await group.when().online()
+        assert await group.query(Counter.Value()) == COMMANDS
+    await close_all(groups)
+
+
+@pytest.mark.slow
 async def test_replica_that_gave_up_still_serves_entries_after_corrupt_one(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
