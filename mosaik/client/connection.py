@@ -175,10 +175,11 @@ class Connection:
         on_replies: Callable[[Replies], None],
         on_close: Callable[[int, str], None],
         is_waiting: Callable[[], bool],
+        on_check: Callable[[], None] = lambda: None,
     ) -> None:
         """Start receiving. ``on_replies`` is called after `status` has been updated.
 
-        ``is_waiting`` returns True if the client has unfinished calls.
+        ``is_waiting`` returns True if the client has unfinished calls. ``on_check`` is called periodically.
         """
 
         def on_frame(frame: bytes | memoryview) -> None:
@@ -196,6 +197,7 @@ class Connection:
 
         def check() -> None:
             self._timer = self._loop.call_later(self._interval, check)
+            on_check()
             self._check(is_waiting=self.has_direct_call or is_waiting())
 
         self._timer = self._loop.call_later(self._interval, check)

@@ -222,7 +222,7 @@ class Router:
         log.debug("connected to %s", connection.address)
         self._backoff.reset()
         self._connected_at, self._refused_at = asyncio.get_running_loop().time(), math.inf
-        connection.start(on_replies, on_close, dispatcher.is_waiting)
+        connection.start(on_replies, on_close, dispatcher.is_waiting, dispatcher.cancel_abandoned)
         dispatcher.attach(connection)
 
     def _on_dial_error(self, errors: list[MosaikError], error: MosaikError) -> None:

@@ -24,7 +24,7 @@ from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.owner import Requests
-from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
+from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
@@ -103,7 +103,7 @@ def strong_read_is_served_locally(patch: pytest.MonkeyPatch) -> None:
     """The node does not ask the leader for a read index."""
 
     def submit(reads: ReadQueue, query: Any, pending: Pending[Any], evaluate: Any) -> None:
-        run_query(evaluate or reads._evaluate, query, pending)
+        reads._run(evaluate or reads._evaluate, query, pending)
 
     patch.setattr(ReadQueue, "submit", submit)
 

@@ -17,7 +17,7 @@ import pytest
 
 from mosaik.cli import output
 from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
+from mosaik.groups.runtime.requests.reads import ReadQueue
 from tests.simulation import Property, Scenario, run_seed
 from tests.simulation.cli import main
 from tests.simulation.runner import scenario_for_seed
@@ -90,7 +90,7 @@ def test_report_is_independent_of_worker_count(run: Run) -> None:
 @pytest.mark.slow
 def test_violation_is_shrunk_and_replayable(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def at_once(reads: ReadQueue, query: object, pending: Pending[object], evaluate: Any) -> None:
-        run_query(evaluate or reads._evaluate, query, pending)
+        reads._run(evaluate or reads._evaluate, query, pending)
 
     monkeypatch.setattr(ReadQueue, "submit", at_once)
     monkeypatch.setattr(output, "_LINE_INTERVAL", 0.0)
