@@ -183,6 +183,7 @@ def test_upgrade_refuses_new_calls_until_it_has_migrated() -> None:
             seats.execute(call)
     seats.upgrade()
     seats.execute(SeatsV2.release("A1"))
+    assert isinstance(seats.machine, SeatsV2)
     assert seats.machine.count == 1
     with pytest.raises(ConfigError, match="older than version 2"):
         seats.restart(Seats)
