@@ -143,6 +143,7 @@ nav:
       - reference/configuration.md
       - reference/cli.md
       - reference/node-command.md
+      - reference/limits.md
       - reference/metrics.md
       - reference/formats.md
       - reference/store-format.md

@@ -261,25 +261,21 @@ tests:
               summary: "The store on a refuses to grow"
               description: "Delete keys, or raise the quota with `mosaik kv quota`."
 
-  - name: MosaikQuotaNearlyReached
+  - name: MosaikLimitNearlyReached
     interval: 15s
     input_series:
-      - series: 'mosaik_group_state_bytes{job="mosaik",instance="a",group="g"}'
-        values: 90+0x100
-      - series: 'mosaik_group_quota_bytes{job="mosaik",instance="a",group="g"}'
-        values: 100+0x100
-      - series: 'mosaik_group_state_bytes{job="mosaik",instance="b",group="g"}'
-        values: 70+0x100
-      - series: 'mosaik_group_quota_bytes{job="mosaik",instance="b",group="g"}'
-        values: 0+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="limit_nearly_reached",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="limit_nearly_reached",severity="warning"}'
+        values: 0+0x30 1+0x70
     alert_rule_test:
       - eval_time: 10m
-        alertname: MosaikQuotaNearlyReached
+        alertname: MosaikLimitNearlyReached
         exp_alerts:
-          - exp_labels: {job: mosaik, instance: a, group: g, severity: warning}
+          - exp_labels: {job: mosaik, instance: a, code: limit_nearly_reached, severity: warning}
             exp_annotations:
-              summary: "The store on a is above 80% of its quota"
-              description: "Delete keys, or raise the quota with `mosaik kv quota`."
+              summary: "a has used 80% of a limit"
+              description: "Its status names the limit and the remedy. Compare mosaik_limit_used with mosaik_limit_max."
 
   - name: MosaikIdempotencyKeysFull
     interval: 15s

@@ -144,14 +144,14 @@ groups:
           summary: "The store on {{ $labels.instance }} refuses to grow"
           description: "Delete keys, or raise the quota with `mosaik kv quota`."
 
-      - alert: MosaikQuotaNearlyReached
-        expr: mosaik_group_state_bytes / (mosaik_group_quota_bytes > 0) > 0.8
+      - alert: MosaikLimitNearlyReached
+        expr: mosaik_problems{code="limit_nearly_reached"} > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The store on {{ $labels.instance }} is above 80% of its quota"
-          description: "Delete keys, or raise the quota with `mosaik kv quota`."
+          summary: "{{ $labels.instance }} has used 80% of a limit"
+          description: "Its status names the limit and the remedy. Compare mosaik_limit_used with mosaik_limit_max."
 
       - alert: MosaikIdempotencyKeysFull
         expr: mosaik_problems{code="idempotency_keys_full"} > 0
@@ -213,7 +213,7 @@ groups:
           description: "Check `mosaik task list`, and run `mosaik task release` unless this is a copy for testing."
 
       - alert: MosaikTasksPilingUp
-        expr: mosaik_problems{code=~"task_paused|task_unknown|task_hung|tasks_overdue|tasks_nearly_full"} > 0
+        expr: mosaik_problems{code=~"task_paused|task_unknown|task_hung|tasks_overdue"} > 0
         for: 5m
         labels:
           severity: warning

@@ -1,7 +1,9 @@
 """The limit on a process's open files."""
 
+import os
 import sys
 from contextlib import suppress
+from errno import EMFILE
 from typing import Final
 
 #: macOS reports no hard limit, but may refuse a soft limit above this one (OPEN_MAX).
@@ -17,6 +19,17 @@ def open_files_limit() -> int:
         if limit != resource.RLIM_INFINITY:
             return limit
     return sys.maxsize
+
+
+def count_open_files() -> int | None:
+    """Return how many files and sockets this process has open, or None if the system does not list them."""
+    try:
+        if sys.platform == "linux":
+            # Since Linux 6.2, the directory's size is that number.
+            return os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd"))
+        return len(os.listdir("/dev/fd")) if sys.platform == "darwin" else None
+    except OSError as error:
+        return open_files_limit() if error.errno == EMFILE else None
 
 
 def raise_open_files_limit() -> None:

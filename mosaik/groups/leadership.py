@@ -241,5 +241,5 @@ def _can_lead(status: StatusReply | None, required_index: int) -> bool:
 def _is_ready(status: StatusReply | None, required_index: int) -> bool:
     if status is None or not _can_lead(status, required_index):
         return False
-    # Unserved logs belong to other groups.
-    return all(code == "unserved_logs" for code in status.problems)
+    # Unserved logs belong to other groups, and a node's limits do not depend on where the leaders are.
+    return all(code in ("unserved_logs", "limit_nearly_reached") for code in status.problems)

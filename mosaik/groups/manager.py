@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence, Sized
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
+from mosaik._system.limits import count_open_files, open_files_limit
 from mosaik.config import BackupSection, ClientsSection
 from mosaik.errors import ConfigError, StoragePoisoned
 from mosaik.groups._host import HostNode
@@ -30,12 +31,14 @@ from mosaik.groups.leadership import LeaderMover
 from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_groups
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.limits import LimitReport, NodeLimits
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
 from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.status.roster import Roster
 from mosaik.primitives.ids import Digest
+from mosaik.primitives.peer import MAX_GROUPS
 from mosaik.state_machine.protocol.isolation import warn_of_ignored_context
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.backup.file import write_backup
@@ -86,6 +89,9 @@ class Groups:
         self._peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._mover = LeaderMover(self._active.values)
+        self._limits = NodeLimits()
+        self._limits.sources["clients"] = self._clients.measure_limits
+        self._limits.sources["node"] = partial(_measure_limits, self._active)
         self._closed = False
         node.accept(CLIENT_PROTOCOL, self._clients.accept)
         node.accept(OPERATOR_PROTOCOL, self._clients.accept)
@@ -162,6 +168,7 @@ class Groups:
                 self._on_poisoned,
             )
             self._active[config.group_id] = _machines[id(machine)] = running
+            running.state.node_limits = self._limits
             running.port.borrow_handle = partial(BorrowedGroup, running)
             self._roster.add(running)
             self._list_keys(config.group_id)
@@ -256,6 +263,12 @@ def _require_bootstrap_expect(node: HostNode, consensus: ConsensusConfig) -> Non
             "mdns requires bootstrap_expect, because a node that hears no multicast would start a second "
             "cluster; set it to the number of initial nodes, in ConsensusConfig or [consensus]"
         )
+
+
+def _measure_limits(groups: Sized) -> Iterator[LimitReport]:
+    yield LimitReport("groups", len(groups), MAX_GROUPS)
+    if (count := count_open_files()) is not None:
+        yield LimitReport("open_files", count, open_files_limit())
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:

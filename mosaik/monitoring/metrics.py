@@ -19,6 +19,7 @@ from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import TASK_BOUNDS, Latencies
 from mosaik.groups.runtime.backup_reports import BackupReport
 from mosaik.groups.status import GroupReport, Histogram, MemberReport
+from mosaik.groups.status.limits import NODE_LIMITS
 from mosaik.groups.status.problems import CATALOG
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.streams import StreamStats
@@ -206,6 +207,7 @@ class MetricsCollector(Collector):
             *_counters(status),
             *_histograms(status),
             *_group_gauges(labelled),
+            *_limit_gauges(labelled),
             _commands(labelled),
             *_task_functions(labelled),
             *_backup_gauges(labelled),
@@ -325,6 +327,20 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
             for direction in ("download", "upload")
         ],
     )
+
+
+def _limit_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
+    """Yield the use of each limit. One of the node, which every group reports, has an empty group label."""
+    limits = {
+        ("" if each.name in NODE_LIMITS else name, each.name): each
+        for name, group in groups
+        for each in group.limits
+    }
+    labels = ("group", "limit")
+    used = [(names, each.used) for names, each in limits.items()]
+    yield _gauge("limit_used", "How much of a limit is used.", labels, used)
+    most = [(names, each.limit) for names, each in limits.items()]
+    yield _gauge("limit_max", "The value of that limit.", labels, most)
 
 
 def _backup_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:

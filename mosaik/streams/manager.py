@@ -25,6 +25,10 @@ from mosaik.transport import CloseReason, Link
 
 T = TypeVar("T")
 
+#: The default buffer of a consumer, for each producer.
+_CONSUMER_ITEMS: Final = 8192
+_CONSUMER_BYTES: Final = 1024 * 1024
+
 _quiet: Final = RateLimitedLog(log)
 
 
@@ -104,8 +108,8 @@ class Streams:
         """Start building a consumer with other settings. The arguments are those of `produce`."""
         settings = replace(
             self._settings(of, name, key, public),
-            buffer_items=8192,
-            buffer_bytes=1024 * 1024,
+            buffer_items=_CONSUMER_ITEMS,
+            buffer_bytes=_CONSUMER_BYTES,
         )
         return ConsumerBuilder[T](self._node, settings).online_when(lambda it: it.minimum_of(0))
 

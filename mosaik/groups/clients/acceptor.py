@@ -11,8 +11,8 @@ import asyncio
 import hmac
 import logging
 import time
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -42,8 +42,10 @@ from mosaik.groups.clients.wire import (
     answer_codec,
     hello_codec,
     key_hint,
+    max_watches,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.limits import LimitReport
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
 from mosaik.storage.data_dir.manifest import Manifest
@@ -254,10 +256,19 @@ class ClientAcceptor:
     def _limit_reached(self, count: int) -> str:
         if count >= self._limits.max_clients:
             return f"it serves at most {self._limits.max_clients} clients ([clients] max_clients)"
-        files = open_files_limit()
-        if count + min(_RESERVED_FILES, files // 2) >= files:
+        if count >= _room_for_clients(files := open_files_limit()):
             return f"it serves {count} clients and may open only {files} files (ulimit -n)"
         return ""
+
+    def measure_limits(self) -> Iterator[LimitReport]:
+        """Yield the use of the limits for clients. Direct connections give way, so they do not count."""
+        clients = [each for service in self._services.values() for each in service.clients()]
+        most = min(self._limits.max_clients, _room_for_clients(open_files_limit()))
+        yield LimitReport("clients", len(clients), most)
+        links = max(Counter(each.link.remote for each in clients).values(), default=0)
+        yield LimitReport("identity_connections", links, tls.MAX_LINKS_PER_PEER)
+        watches = max((each.watches for each in clients), default=0)
+        yield LimitReport("client_watches", watches, max_watches(self._limits.max_requests))
 
     def _service(self, running: RunningGroup) -> ClientService:
         service = self._services.get(running)
@@ -276,6 +287,10 @@ class ClientAcceptor:
         await asyncio.gather(
             *self._half_open.values(), *(service.task for service in self._services.values())
         )
+
+
+def _room_for_clients(files: int) -> int:
+    return files - min(_RESERVED_FILES, files // 2)
 
 
 def _family(running: RunningGroup) -> tuple[bytes, str]:

@@ -18,6 +18,7 @@ from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
 from mosaik.groups.runtime.expiries import Expiries
+from mosaik.groups.runtime.limits import NodeLimits
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
@@ -69,6 +70,7 @@ class GroupState:
         last_view: The core's view after its last step, even while the store is closed.
         write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
         clients: The name of each connected client and the generation of its key, by its connection.
+        node_limits: The limits that the group shares with the others on its node.
     """
 
     def __init__(self) -> None:
@@ -96,6 +98,7 @@ class GroupState:
         self.write_blocker = ""
         self.clients: dict[object, tuple[str, int]] = {}
         self.expiries: Final = Expiries()
+        self.node_limits = NodeLimits()
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""

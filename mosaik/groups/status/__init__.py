@@ -5,6 +5,7 @@ key, ticket or application data. For that reason it names the class of an error 
 
 * `reports` defines the reports, and `build` fills them in.
 * `problems` says what is wrong and what to do, with `backup_problems` for the backup.
+* `limits` describes the limits that fill up over time.
 * `roster` lists the groups of a node and sums their counters.
 """
 
@@ -13,6 +14,7 @@ from mosaik.groups.runtime.activity import Counters as Counters
 from mosaik.groups.runtime.activity import EventReport as EventReport
 from mosaik.groups.runtime.activity import Histogram as Histogram
 from mosaik.groups.runtime.expiries import ExpiryReport as ExpiryReport
+from mosaik.groups.runtime.limits import LimitReport as LimitReport
 from mosaik.groups.status.build import build_report as build_report
 from mosaik.groups.status.build import inspect_group as inspect_group
 from mosaik.groups.status.build import snapshot_report as snapshot_report

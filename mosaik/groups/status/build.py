@@ -19,6 +19,7 @@ from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.tasks import task_health
 from mosaik.groups.runtime.timers import list_sweeps
+from mosaik.groups.status.limits import group_limits
 from mosaik.groups.status.pending import WITHHELD, describe_pending
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems, problem
 from mosaik.groups.status.reports import (
@@ -129,6 +130,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         idempotency_results_dropped=keys.has_dropped_results,
         tasks=None if tasks is None else tasks.counts,
         sweeps=tuple(sweeps),
+        limits=(*group_limits(running, size, tasks), *running.state.node_limits.reports()),
         expiries=_expiries(running, view),
         backup=running.shipper.report() if running.shipper else None,
         events=tuple(running.activity.events),

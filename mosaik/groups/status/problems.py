@@ -5,11 +5,11 @@ the store is reported. No message quotes an error, because its text may contain 
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from mosaik._system.memory import memory_limit
 from mosaik.consensus import View
@@ -17,6 +17,7 @@ from mosaik.encoding.digest import short
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.limits import LimitReport
 from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.machine.keys.shares import Limit
 from mosaik.groups.runtime.machine.sweep_reports import describe_stop
@@ -24,6 +25,7 @@ from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.backup_problems import BACKUP_PROBLEMS
+from mosaik.groups.status.limits import LIMITS, NEARLY_FULL, NODE_LIMITS, is_nearly_reached
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
@@ -43,8 +45,6 @@ _FEWER_RESULTS: Final = (
     "durable log and a larger data volume."
 )
 
-#: The part of a limit for idempotency keys or their results from which the status warns.
-_NEARLY_FULL: Final = 0.8
 #: The bytes of keys and results from which it is a problem that they have no file.
 _MANY_KEY_BYTES: Final = 48 << 20
 #: The most failed timers that a report counts. It is built on the event loop.
@@ -63,7 +63,7 @@ _PAUSE_REASONS: Final = {
 }
 
 #: A member that reports only these is not unhealthy, which would hold up a rolling restart.
-_CURED_BY_DEPLOY: Final = ("code_changed", "task_hung", "task_delays_node")
+_CURED_BY_DEPLOY: Final = ("code_changed", "task_hung", "task_delays_node", "limit_nearly_reached")
 #: Nor is one that reports these, which concern only its clients.
 _RENEWALS: Final = (
     "credential_expiring",
@@ -187,10 +187,15 @@ BACKGROUND_PROBLEMS: Final = {
         "`mosaik task list` shows what runs before it. Raise the task's concurrency, split its queue, or "
         "make the runs faster.",
     ),
-    "tasks_nearly_full": (
+    "limit_nearly_reached": (
         "warning",
-        "The tasks take {size:,} bytes. From {limit:,}, a command that enqueues one fails.",
-        "See why they pile up with `mosaik task list`, and release, retry or cancel them.",
+        "{subject} are at {used:,} of {limit:,} ({name}). Beyond that, {consequence}.",
+        "{remedy}",
+    ),
+    "member_near_limit": (
+        "warning",
+        "The member {member} is near a limit of its connections, watches, open files or groups.",
+        "Its own status names the limit and the remedy.",
     ),
     "ticket_expiring": ("warning", "The ticket of {name} expires at {when}.", _RENEW_TICKET),
     "credential_expiring": (
@@ -611,6 +616,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if running.page_files is not None and running.page_files.file.write_error:
         yield problem("pages_not_written", error=running.page_files.file.write_error)
     yield from _result_problems(running)
+    yield from _limit_problems(running.state.node_limits.reports())
     if running.state.has_outdated_code:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)
@@ -627,12 +633,22 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
             yield problem("task_delays_node", names=", ".join(names))
 
 
+def _limit_problems(limits: Iterable[LimitReport]) -> Iterator[Problem]:
+    for each in filter(is_nearly_reached, limits):
+        if each.name == "quota_bytes" and each.used >= each.limit:
+            yield problem("quota_reached", size=each.used, quota=each.limit)
+            continue
+        subject, consequence, remedy = LIMITS[each.name]
+        texts = {"subject": subject, "consequence": consequence, "remedy": remedy}
+        yield problem("limit_nearly_reached", None, **texts, **asdict(each))
+
+
 def _result_problems(running: RunningGroup) -> Iterator[Problem]:
     keys = running.host.applier.sessions.keys
     size, budget = keys.result_bytes, running.host.applier.sessions.store.budget
     if running.host.key_usage().has_dropped_results:
         yield problem("idempotency_results_dropped", budget=budget / 2**20)
-    elif size >= _NEARLY_FULL * budget:
+    elif size >= NEARLY_FULL * budget:
         yield problem("idempotency_results_nearly_full", size=size / 2**20, budget=budget / 2**20)
     if running.page_files is None and keys.page_bytes >= _MANY_KEY_BYTES:
         yield problem("idempotency_keys_in_memory", size=keys.page_bytes / 2**20)
@@ -653,7 +669,7 @@ def _key_problems(running: RunningGroup) -> Iterator[Problem]:
     else:
         yield problem("idempotency_scope_full", limit=limit, share=Limit.SCOPE.describe(most))
     holder, count, kind = max(holders, key=lambda each: min(1, each[1] / each[2].of(most)))
-    if count >= _NEARLY_FULL * (limit := kind.of(most)):
+    if count >= NEARLY_FULL * (limit := kind.of(most)):
         code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
         yield problem(code, holder=holder, count=count, limit=limit, share=kind.describe(most))
 
@@ -753,8 +769,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         if len(available) == needed < len(voters):
             yield problem("quorum_at_risk", None, **counts)
         yield from _zone_problems(report)
-    if report.quota_bytes and (report.state_bytes or 0) >= report.quota_bytes:
-        yield problem("quota_reached", size=report.state_bytes, quota=report.quota_bytes)
+    yield from _limit_problems(each for each in report.limits if each.name not in NODE_LIMITS)
     yield from _key_problems(running)
     yield from _timer_problems(running)
     yield from _sweep_problems(report)
@@ -811,8 +826,6 @@ def _task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:
         yield problem("task_unknown", name=tasks.unknown.name)
     if tasks.overdue and counts.overdue_seconds >= _OVERDUE:
         yield problem("tasks_overdue", name=tasks.overdue.name, minutes=counts.overdue_seconds / 60)
-    if counts.size >= 0.8 * counts.max_size:
-        yield problem("tasks_nearly_full", size=counts.size, limit=counts.max_size)
 
 
 def _error_class(task: TaskReport) -> str:
@@ -839,6 +852,8 @@ def _member_problems(
         yield problem(
             "member_needs_renewal", peer, member=name, problems=", ".join(due).replace("_", " ")
         )
+    if member.bonded and "limit_nearly_reached" in reported:
+        yield problem("member_near_limit", peer, member=name)
     of_backup = [code for code in reported if code in BACKUP_PROBLEMS]
     if member.bonded and of_backup and not _backup_problems(running).keys() >= {*of_backup}:
         problems = ", ".join(of_backup).replace("_", " ")

@@ -8,6 +8,7 @@ import msgspec
 from mosaik.groups.runtime.activity import ActivityReport, EventReport
 from mosaik.groups.runtime.backup_reports import BackupReport
 from mosaik.groups.runtime.expiries import ExpiryReport
+from mosaik.groups.runtime.limits import LimitReport
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskCounts
 
@@ -222,6 +223,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         idempotency_results_dropped: True while a key is remembered whose result was dropped for that.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
+        limits: How much is used of each limit of the group or of this node that fills up over time.
         expiries: The end dates of the members' tickets, of up to 100 credentials of this node's clients, and
             of its etcd port's certificates, the earliest first.
         backup: The continuous backup, or None if this node has none.
@@ -285,3 +287,4 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     idempotency_result_bytes: int = 0
     idempotency_result_budget_bytes: int = 0
     idempotency_results_dropped: bool = False
+    limits: tuple[LimitReport, ...] = ()

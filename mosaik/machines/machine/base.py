@@ -23,6 +23,7 @@ from mosaik.machines.machine.declarations.immutable import (
 from mosaik.machines.machine.declarations.listed import Listed, read_listed
 from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.running import track
+from mosaik.machines.machine.declarations.schedule import measure_timers
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 from mosaik.machines.machine.declarations.tasks import (
     Task,
@@ -412,7 +413,10 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             _no_schema_text,
             definition.result_type,
             self._mosaik_runner.history,
-            measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
+            measure=lambda: StateSize(
+                attributes=self._mosaik_runner.attribute_sizes(),
+                limits=measure_timers(self._mosaik_runner.rows),
+            ),
             max_command_bytes=MAX_COMMAND_BYTES,
             commands=definition.command_calls,
             queries=definition.query_calls,

@@ -103,12 +103,14 @@ class StateSize(NamedTuple):
 
     Attributes:
         attributes: The name, the number of rows and the bytes of each attribute.
+        limits: The fields of a `LimitReport` for each limit that the machine itself enforces.
     """
 
     state_bytes: int | None = None
     quota_bytes: int | None = None
     leases: int | None = None
     attributes: Sequence[tuple[str, int, int]] = ()
+    limits: Sequence[tuple[str, int, int]] = ()
 
 
 class Internals(NamedTuple):

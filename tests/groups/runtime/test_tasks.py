@@ -232,7 +232,7 @@ async def test_status_reports_a_backlog(
     await post(group, "good", queue)
     await until(lambda: "tasks_overdue" in messages(group))
     monkeypatch.setattr(applied_tasks, "MAX_SCHEDULED_BYTES", counts(group).size + 1)
-    assert "tasks_nearly_full" in messages(group)
+    assert "(task_bytes)" in messages(group)["limit_nearly_reached"]
 
 
 async def test_task_waits_visibly_in_safe_mode_and_for_code_that_has_it(nodes: Nodes) -> None:

@@ -222,6 +222,14 @@ def operator_changes(rows: Rows, command: CancelTimer | RetryTimer, now_ms: int)
     return staged.changes()
 
 
+def measure_timers(rows: Rows) -> list[tuple[str, int, int]]:
+    """Return the name, the use and the value of the limits for timers and for backfills."""
+    return [
+        ("timer_bytes", rows.value(_TIMER_BYTES, 0), MAX_SCHEDULED_BYTES),
+        ("backfills", count_sweeps(rows), _MAX_BACKFILLS),
+    ]
+
+
 class TimerChanges:
     """The timers that one command starts and cancels."""
 
