@@ -325,6 +325,56 @@ tests:
               summary: "a is short of room for the results of idempotency keys"
               description: "Return smaller results, shorten idempotency_period, or give the node a durable log and a larger data volume."
 
+  - name: MosaikCallNearLimit
+    interval: 15s
+    input_series:
+      - series: 'mosaik_call_limit_used_ratio{job="mosaik",instance="a",group="g",kind="query",method="total",limit="time"}'
+        values: 0.7+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="call_near_limit",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="call_near_limit",severity="warning"}'
+        values: 1 0+0x99
+      # The group on c has no series of its own.
+      - series: 'mosaik_problems{job="mosaik",instance="c",code="call_near_limit",severity="warning"}'
+        values: 1+0x100
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikCallNearLimit
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, group: g, kind: query, method: total, limit: time, severity: warning}
+            exp_annotations:
+              summary: "total uses over half of a limit on a"
+              description: "It will fail at the limit. `mosaik status` has the remedy; see A call is near a limit in the runbook."
+          - exp_labels: {job: mosaik, instance: c, code: call_near_limit, severity: warning}
+            exp_annotations:
+              summary: "A method uses over half of a limit on c"
+              description: "It will fail at the limit. `mosaik status` has the remedy; see A call is near a limit in the runbook."
+
+  - name: MosaikCallFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_call_failures{job="mosaik",instance="a",group="g",kind="query",method="total"}'
+        values: 3+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="call_failing",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="call_failing",severity="warning"}'
+        values: 1 0+0x99
+      # The group on c has no series of its own.
+      - series: 'mosaik_problems{job="mosaik",instance="c",code="call_failing",severity="warning"}'
+        values: 1+0x100
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikCallFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, group: g, kind: query, method: total, severity: warning}
+            exp_annotations:
+              summary: "total keeps failing on a"
+              description: "That node's log has the error; see A call keeps failing in the runbook."
+          - exp_labels: {job: mosaik, instance: c, code: call_failing, severity: warning}
+            exp_annotations:
+              summary: "A method keeps failing on c"
+              description: "That node's log has the error; see A call keeps failing in the runbook."
+
   - name: MosaikTimerFailing
     interval: 15s
     input_series:
@@ -610,6 +660,8 @@ tests:
         values: 0+50x100
       - series: 'mosaik_proposals_total{job="mosaik",instance="b",outcome="applied"}'
         values: 0+1000x100
+      - series: 'mosaik_proposals_total{job="mosaik",instance="b",outcome="refused"}'
+        values: 0+500x100
       - series: 'mosaik_proposals_total{job="mosaik",instance="b",outcome="unknown"}'
         values: 0+1x100
     alert_rule_test:

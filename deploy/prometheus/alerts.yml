@@ -177,6 +177,25 @@ groups:
           summary: "{{ $labels.instance }} is short of room for the results of idempotency keys"
           description: "Return smaller results, shorten idempotency_period, or give the node a durable log and a larger data volume."
 
+      # The first metric of these two names the method. The second covers the groups without series of their own.
+      - alert: MosaikCallNearLimit
+        expr: mosaik_call_limit_used_ratio > 0.5 or on (job, instance) mosaik_problems{code="call_near_limit"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.method `A method` }} uses over half of a limit on {{ $labels.instance }}"
+          description: "It will fail at the limit. `mosaik status` has the remedy; see A call is near a limit in the runbook."
+
+      - alert: MosaikCallFailing
+        expr: mosaik_call_failures > 0 or on (job, instance) mosaik_problems{code="call_failing"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.method `A method` }} keeps failing on {{ $labels.instance }}"
+          description: "That node's log has the error; see A call keeps failing in the runbook."
+
       - alert: MosaikTimerFailing
         expr: mosaik_problems{code=~"timer_failed|backfill_stopped|schema_work_stopped"} > 0
         for: 1m
@@ -330,7 +349,7 @@ groups:
 
       - alert: MosaikProposalsFailing
         expr: |
-          sum without (outcome) (rate(mosaik_proposals_total{outcome!="applied"}[5m]))
+          sum without (outcome) (rate(mosaik_proposals_total{outcome=~"rejected|unknown"}[5m]))
             / sum without (outcome) (rate(mosaik_proposals_total[5m])) > 0.01
         for: 10m
         labels:

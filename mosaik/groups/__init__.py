@@ -70,6 +70,7 @@ if TYPE_CHECKING:
     from mosaik.groups.tasks import Tasks
     from mosaik.groups.timers import Timers
     from mosaik.groups.when import When
+    from mosaik.state_machine.protocol.call_health import CallReport
     from mosaik.tickets.validator import TicketValidator
 
 __all__ = [
@@ -110,6 +111,7 @@ __all__ = [
     "SnapshotReport",
     "StorageStage",
     "SweepReport",
+    "CallReport",
     "BackupPurgeReport",
     "BackupReport",
     "RestorableRange",
@@ -134,6 +136,7 @@ _HOMES = {
     "Bond": "mosaik.groups.bonds.interface",
     "BondTermination": "mosaik.groups.bonds.interface",
     "Bonds": "mosaik.groups.bonds.interface",
+    "CallReport": "mosaik.state_machine.protocol.call_health",
     "ConsensusConfig": "mosaik.groups.config",
     "ConsensusConfigBuilder": "mosaik.groups.config",
     "Consistency": "mosaik.groups.results",

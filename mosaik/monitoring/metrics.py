@@ -209,6 +209,7 @@ class MetricsCollector(Collector):
             *_group_gauges(labelled),
             *_limit_gauges(labelled),
             _commands(labelled),
+            *_calls(labelled),
             *_task_functions(labelled),
             *_backup_gauges(labelled),
             *_member_gauges(labelled),
@@ -238,7 +239,7 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
     counters = status.activity.counters
     for name, help_text in _COUNTERS.items():
         yield CounterMetricFamily(f"mosaik_{name}_total", help_text, value=getattr(counters, name))
-    outcomes = ("applied", "rejected", "unknown")
+    outcomes = ("applied", "refused", "repeated", "rejected", "unknown")
     counts = {outcome: getattr(counters, f"proposals_{outcome}") for outcome in outcomes}
     yield _counter(
         "proposals", "Commands submitted through this node, by outcome.", "outcome", counts
@@ -356,12 +357,30 @@ def _time_left(group: GroupReport, kind: str) -> float:
 
 def _commands(groups: Sequence[tuple[str, GroupReport]]) -> Metric:
     labels = ("group", "command", "outcome")
-    family = CounterMetricFamily("mosaik_group_commands_total", "Commands applied.", labels=labels)
+    help_text = "Commands in the applied log, by outcome."
+    family = CounterMetricFamily("mosaik_group_commands_total", help_text, labels=labels)
     for name, group in groups:
         for command, outcomes in group.activity.commands.items():
             for outcome, count in outcomes.items():
                 family.add_metric((name, command, outcome), count)
     return family
+
+
+def _calls(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
+    labels = ("group", "kind", "method")
+    calls = [((name, it.kind, it.method), it) for name, group in groups for it in group.calls]
+    yield _gauge(
+        "call_limit_used_ratio",
+        "The part of a limit that a method has lately used on this node, if that is over half.",
+        (*labels, "limit"),
+        [((*names, each.limit), each.used) for names, each in calls if each.limit],
+    )
+    yield _gauge(
+        "call_failures",
+        "The failures of a method that keeps failing on this node.",
+        labels,
+        [(names, each.count) for names, each in calls if not each.limit],
+    )
 
 
 def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:

@@ -390,7 +390,7 @@ async def test_import_of_rows_that_cannot_be_packed_tries_ever_fewer_packs(
     monkeypatch.setattr(importing, "MAX_ROUND_ROWS", 2)
     async with member(Depot()) as node:
         await node.group.execute_each([Depot.identify(0, 0)] * 41)
-        assert counts_of(node.group)[PACK_NAME]["succeeded"] == 5
+        assert counts_of(node.group)[PACK_NAME]["deferred"] == 5
 
 
 async def test_pack_gives_a_client_no_further_rights() -> None:

@@ -65,6 +65,9 @@ async def registry(tmp_path: Path) -> AsyncIterator[CollectorRegistry]:
     ):
         group.bonds().refused["INVALID_PROOF"] += 1
         await KV(group).put("key", b"")
+        for _ in range(3):
+            group._running.port.call_health.on_use("query", "total", "time", 0.7)
+            group._running.port.call_health.on_failure("query", "total", KeyError())
         async with (
             network.streams().produce(int, name="numbers", public=True),
             await start_group(network, Office()),

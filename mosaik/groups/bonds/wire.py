@@ -17,6 +17,7 @@ from mosaik.primitives.machine_record import (
     Schema,
 )
 from mosaik.primitives.position import MAX_COUNT, Count
+from mosaik.state_machine.protocol.call_health import MAX_REPORTS, CallReport
 
 #: The protocol name with which bonds are dialled. It stays the same across `versions`.
 PROTOCOL: Final = "mosaik/groups/1"
@@ -359,6 +360,8 @@ class StatusReply(_Message, frozen=True, tag=41):
     old_key_uses: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
     #: True while the sender restores its state or does its part of a purge, and so should not lead.
     is_busy: bool = False
+    #: The methods that are close to a limit on the sender, or keep failing there.
+    calls: Annotated[tuple[CallReport, ...], Meta(max_length=2 * MAX_REPORTS)] = ()
 
 
 class DrainTasks(_Message, frozen=True, tag=42):

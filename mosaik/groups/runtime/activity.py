@@ -57,8 +57,10 @@ class Counters(msgspec.Struct):
 
     Attributes:
         entries_applied: Log entries applied by this node, including those replayed at its start.
-        proposals_applied: Commands that were submitted through this node and applied.
-        proposals_rejected: Such commands that were certainly not applied; see `Offline`.
+        proposals_applied: Commands that were submitted through this node and have taken effect.
+        proposals_refused: Such commands that ended in `Rejected` or `CommandFailed`.
+        proposals_repeated: Such commands that got the outcome of an earlier one, as by an idempotency key.
+        proposals_rejected: Such commands that have certainly not run, as with `Offline`.
         proposals_unknown: Such commands with an unknown outcome; see `OutcomeUnknown`.
         commands_failed: Commands that failed while this node ran them as the leader; see `CommandFailed`.
         elections: Terms in which this node was a candidate. Pre-votes do not count.
@@ -94,6 +96,8 @@ class Counters(msgspec.Struct):
     denied_revoked: int = 0
     denied_insufficient: int = 0
     queries_witnessed: int = 0
+    proposals_refused: int = 0
+    proposals_repeated: int = 0
 
 
 class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -135,6 +135,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         backup=running.shipper.report() if running.shipper else None,
         events=tuple(running.activity.events),
         activity=running.activity.report(),
+        calls=running.port.call_health.reports(),
     )
     problems = find_problems(running, view, report, tasks)
     if is_public:
@@ -174,6 +175,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         draining=running.state.draining.value,
         old_key_uses=old_key_uses(running),
         is_busy=running.host.applier.is_rebuilding or running.purger.is_in_turn,
+        calls=running.port.call_health.reports(),
     )
 
 

@@ -25,8 +25,10 @@ from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.backup_problems import BACKUP_PROBLEMS
+from mosaik.groups.status.call_problems import CALL_PROBLEMS, call_problems
 from mosaik.groups.status.limits import LIMITS, NEARLY_FULL, NODE_LIMITS, is_nearly_reached
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
+from mosaik.state_machine.protocol.call_health import CallReport
 from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
 _RECONNECT: Final = "Start it or repair the network."
@@ -75,8 +77,8 @@ _RENEWALS: Final = (
 #: What follows when a member is refused for its ticket.
 _AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
 
-#: The part of `CATALOG` that is about timers, tasks, idempotency keys, code, settings, renewals and the
-#: backup. None is a reason to put off a restart, which may deploy the fix.
+#: The part of `CATALOG` that is about calls, timers, tasks, idempotency keys, code, settings, renewals and
+#: the backup. None is a reason to put off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     **BACKUP_PROBLEMS,
     "idempotency_keys_full": (
@@ -114,6 +116,7 @@ BACKGROUND_PROBLEMS: Final = {
         "durable log or no data directory.",
         "Give it both, or shorten idempotency_period with `mosaik reconfigure`.",
     ),
+    **CALL_PROBLEMS,
     "timer_failed": (
         "warning",
         "A timer's command `{command}` raised {error} in attempt {failures:,}, and will be tried again. "
@@ -771,6 +774,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         yield from _zone_problems(report)
     yield from _limit_problems(each for each in report.limits if each.name not in NODE_LIMITS)
     yield from _key_problems(running)
+    yield from _call_problems(running, report)
     yield from _timer_problems(running)
     yield from _sweep_problems(report)
     for member in report.members:
@@ -784,6 +788,22 @@ def _zone_problems(report: GroupReport) -> Iterator[Problem]:
         zone = max(zones, key=votes.count)
         if 2 * (count := votes.count(zone)) >= len(votes):
             yield problem("zone_holds_quorum", zone=zone, count=count, voters=len(votes))
+
+
+def _call_problems(running: RunningGroup, report: GroupReport) -> Iterator[Problem]:
+    reports: dict[str, tuple[CallReport, ...]] = {}
+    for member in report.members:
+        if member.peer == report.peer:
+            reports[_label(member)] = report.calls
+        elif (reply := running.mesh.statuses.recent(bytes.fromhex(member.peer))) is not None:
+            reports[_label(member)] = reply.calls
+    for code, values in call_problems(reports):
+        yield problem(code, None, **values)
+
+
+def _label(member: MemberReport) -> str:
+    brief = short(bytes.fromhex(member.peer))
+    return f"{brief} ({member.name})" if member.name else brief
 
 
 def _timer_problems(running: RunningGroup) -> Iterator[Problem]:
@@ -837,7 +857,7 @@ def _member_problems(
 ) -> Iterator[Problem]:
     peer = member.peer
     brief = short(bytes.fromhex(peer))
-    label = f"{brief} ({member.name})" if member.name else brief
+    label = _label(member)
     name = f"{label} at {member.addresses[0]}" if member.addresses else label
     if peer in report.diverged:
         yield problem("diverged", peer, member=name, index=report.diverged[peer])

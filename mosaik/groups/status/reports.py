@@ -11,6 +11,7 @@ from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.limits import LimitReport
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskCounts
+from mosaik.state_machine.protocol.call_health import CallReport
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
@@ -222,6 +223,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             groups share a tenth of its data volume. A group without a page file has 64 MiB of memory.
         idempotency_results_dropped: True while a key is remembered whose result was dropped for that.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
+        calls: The methods that are close to a limit on this node, or keep failing here; up to 8 of each.
+            ``problems`` also has those of the other members.
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
         limits: How much is used of each limit of the group or of this node that fills up over time.
         expiries: The end dates of the members' tickets, of up to 100 credentials of this node's clients, and
@@ -280,6 +283,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     activity: ActivityReport = ActivityReport()
     problems: tuple[Problem, ...] = ()
     sweeps: tuple[SweepReport, ...] = ()
+    calls: tuple[CallReport, ...] = ()
     row_memory_bytes: int | None = None
     page_file_bytes: int | None = None
     expiries: tuple[ExpiryReport, ...] = ()

@@ -20,7 +20,7 @@ const activity = new History();
 const charts = [
   new Chart(element("throughput"), {
     series: [
-      { key: "applied", label: "Applied", tone: "accent", isMain: true },
+      { key: "applied", label: "Log entries", tone: "accent", isMain: true },
       { key: "failed", label: "Failed", tone: "amber" },
     ],
     formatValue: count,

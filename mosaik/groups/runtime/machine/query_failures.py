@@ -1,9 +1,10 @@
-"""Report an unexpected exception of a query."""
+"""Report a query that has failed: in the status, in the log, and on its exception."""
 
 import logging
 from contextlib import suppress
 from typing import Final
 
+from mosaik.errors import CodecError
 from mosaik.groups.runtime.port import CorePort
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.error_site import is_unexpected
@@ -14,9 +15,10 @@ _NOTE: Final = "The query ran on node "
 
 
 def report_query_failure(port: CorePort, index: int, query: object, error: Exception) -> None:
-    """Log the exception, and note the node and the index on it for a caller in this process."""
-    if not is_unexpected(error):
+    """Record and log the exception, and note the node and the index on it for a caller in this process."""
+    if not (is_unexpected(error) or isinstance(error, CodecError)):
         return
+    port.call_health.on_failure("query", name_of(type(query)), error)
     with suppress(AttributeError, TypeError):  # It may be frozen.
         # The application may raise the same object again and again.
         notes = [it for it in getattr(error, "__notes__", ()) if not it.startswith(_NOTE)]

@@ -31,6 +31,7 @@ from mosaik.errors import (
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.results import Pending, resolve_batch
 from mosaik.groups.runtime.activity import Counters
+from mosaik.groups.runtime.requests.counting import count_results
 from mosaik.primitives.position import Index, IndexRange, applied_from
 from mosaik.state_machine.values.shapes import ATOMS
 
@@ -169,11 +170,15 @@ class Request:
             self.first = self.first or first
             self._settle(Outcomes(self.settled, self.settled + count, first, ()))
 
-    def on_applied(self, first: int, results: Sequence[Any]) -> None:
-        """Record that this node's state machine applied the next commands from index ``first`` on."""
-        if self.counters is not None and self._counted < len(self.payloads):
-            self.counters.proposals_applied += len(results)
+    def on_applied(self, first: int, results: Sequence[Any], *, is_repeat: bool = False) -> None:
+        """Record that this node's state machine applied the next commands from index ``first`` on.
+
+        With ``is_repeat``, the results are those of other requests with the same idempotency keys.
+        """
+        if self.counters is not None and (start := self._counted) < len(self.payloads):
             self._counted += len(results)
+            payloads = self.payloads[start : self._counted]
+            count_results(self.counters, payloads, results, is_repeat=is_repeat)
         if not self.is_feed:
             self.first = self.first or first
             self._settle(Outcomes(self.settled, self.settled + len(results), first, results))

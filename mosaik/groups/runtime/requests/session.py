@@ -238,6 +238,8 @@ class OwnSession:
             else:
                 request.fail(partial(outcomes.error, ()))
         skip = max(0, request.settled - offset - outcomes.start)
+        # Without a key, a cached result is that of an earlier attempt of this request.
+        is_repeat = bool(execution.key)
         for index, outcome in enumerate(outcomes.results[skip:], outcomes.first + skip):
             if isinstance(outcome, Skipped | Deferred):
                 self._on_skipped(execution, outcome)
@@ -250,10 +252,10 @@ class OwnSession:
             elif isinstance(outcome.result, UnavailableResult):
                 applied_at, encoded = outcome.applied_at, outcome.result.encoded
                 error = result_unavailable(applied_at, encoded, request.commands)
-                request.on_applied(applied_at, [error])
+                request.on_applied(applied_at, [error], is_repeat=is_repeat)
             else:
                 name_generated_fields(outcome.result, request.commands)
-                request.on_applied(outcome.applied_at, [outcome.result])
+                request.on_applied(outcome.applied_at, [outcome.result], is_repeat=is_repeat)
         self._prune()
 
     def _on_skipped(self, skipped: _Execution, outcome: Skipped | Deferred) -> None:

@@ -12,6 +12,7 @@ from math import inf
 from typing import Final
 
 from mosaik.errors import TimeLimitExceeded
+from mosaik.state_machine.protocol.call_health import NEAR
 from mosaik.storage.page_file import page_waits
 
 #: The least limit, in seconds. The first call of a method may have to import a module.
@@ -46,7 +47,16 @@ class Budget:
         self._end: Final = _spent_seconds() + self._seconds
         #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
         self._check_from = time.perf_counter() + self._seconds
+        #: Before this time, `used` cannot be above `NEAR`.
+        self.near_from: Final = time.perf_counter() + NEAR * self._seconds
         self.is_exhausted = False
+
+    def used(self, since: float = -inf) -> float:
+        """Return the part of the limit that is spent, but at most the time ``since`` a ``perf_counter``."""
+        if self._seconds == inf:
+            return 0.0
+        spent = self._seconds - (self._end - _spent_seconds())
+        return min(spent, time.perf_counter() - since) / self._seconds
 
     def exhaust(self) -> None:
         """Make every later `check` raise. Safe in any thread."""

@@ -28,6 +28,7 @@ from mosaik.machines.machine.evaluation.effects import (
 )
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.state_machine.protocol.call_health import NEAR
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.isolation import Isolation
 
@@ -75,7 +76,7 @@ class PackRun:
         """Return the effects of its last call, which are still to be applied, or None if the pack ends."""
         with self._runner.packing(self._draft, self._context, self._budget) as transaction:
             for call in calls:
-                effects = self._isolation.run(self._run_call, transaction, call)
+                effects = self._isolation.run(self._run_call, transaction, call, room)
                 if effects is None or self._size > room:
                     return None
                 self._total.changes += effects.changes
@@ -86,16 +87,20 @@ class PackRun:
                     return effects
         return None
 
-    def _run_call(self, transaction: Transaction, call: bytes) -> CommandEffects | None:
+    def _run_call(self, transaction: Transaction, call: bytes, room: int) -> CommandEffects | None:
         """Count the size of a call's effects, and return them if it has succeeded."""
+        started = time.perf_counter()
         try:
             effects = self._runner.run_packed(transaction, self._admit(call))
-            self._size += len(encode_effects(effects))
+            size = len(encode_effects(effects))
+            self._size += size
             self._budget.check()
         except KeyboardInterrupt:
             raise
         except BaseException:  # noqa: BLE001 - the call gets its error when it is sent alone
             return None
+        if NEAR * room < size <= room or time.perf_counter() > self._budget.near_from:
+            self._runner.report_use(self._budget, size, room, started)
         return effects if effects.status is CommandStatus.SUCCEEDED else None
 
     def _within_limits(self, calls: Iterable[bytes], election_timeout: float) -> Iterator[bytes]:

@@ -19,10 +19,12 @@ calls. They are converted to rows whenever rows are needed.
 """
 
 import threading
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from itertools import chain
+from math import inf
 from typing import Any, Final, NamedTuple, cast
 
 from mosaik._util.validation import check_key
@@ -105,7 +107,8 @@ from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
+from mosaik.state_machine.protocol.call_health import NEAR, CallHealth
+from mosaik.state_machine.protocol.calls import describe_error, name_of, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
 from mosaik.state_machine.protocol.events import EventHistory
@@ -169,6 +172,10 @@ class Runner:
         #: Returns the name by which errors refer to this node.
         self.node_label: Callable[[], str] = str
         self._query_budget: Callable[[], Budget] = Budget
+        #: Is told of the calls that come close to a limit. A group replaces it with its own.
+        self.health = CallHealth(time.monotonic)
+        #: The class of the latest command that has run, which a timer or a task may have held.
+        self._command_class: type = object
         self.outside = Outside()
         self.pace = Pace()
         #: For tests: gets a query and the attributes that it modified in vain.
@@ -421,7 +428,15 @@ class Runner:
             self._end(transaction)
         draft.rows.apply(changes)
         draft.event_revision += len(effects.events)
+        if len(encoded) > NEAR * room or time.perf_counter() > budget.near_from:
+            self.report_use(budget, len(encoded), room)
         return Evaluated(effects, encoded, None)
+
+    def report_use(self, budget: Budget, size: int, room: int, since: float = -inf) -> None:
+        """Record what the latest command has used of its limits. See `Budget.used` for ``since``."""
+        method = name_of(self._command_class)
+        self.health.on_use("command", method, "time", budget.used(since))
+        self.health.on_use("command", method, "changes", size / room)
 
     def _run_slice(
         self, draft: Draft, part: Slice, context: ApplyContext, budget: Budget, room: int
@@ -443,6 +458,10 @@ class Runner:
             )
             effects = CommandEffects(CommandStatus.FAILED, failure, changes)
             return Evaluated(effects, encode_effects(effects), error)
+        if part.sweep.kind is SweepKind.BACKFILL:
+            self.health.on_use("backfill", part.sweep.name, "time", budget.used())
+            # A slice that is too large is repeated with fewer rows.
+            self.health.on_use("backfill", part.sweep.name, "changes", size / part.rows / room)
         draft.rows.apply(effects.changes)
         draft.event_revision += len(effects.events)
         draft.rows.apply(moved := part.after_success(draft.rows, context.time_ms))
@@ -499,6 +518,7 @@ class Runner:
         require_not_retired(handler.method, version, has_caller=has_caller)
         if has_caller and (field := self.returned.awaiting_retirement.get(command.__class__)):
             raise AdditionNotInForce.of(f"its result needs the retirement of {field}")
+        self._command_class = command.__class__
         try:
             result = handler.run(self._machine, command)
             transaction.update_indexes(is_final=True)
@@ -556,7 +576,8 @@ class Runner:
         """Run a query on the applied state. Neither its result nor its `Rejected` shares anything."""
         if self.current.transaction is not None:
             return copy_value(run(self._machine, query))
-        check = self._query_budget().check
+        budget = self._query_budget()
+        check = budget.check
         transaction = self._open(self._visible_rows(), check, is_query=True)
         transaction.revision = self.history.revision
         self.current.transaction = transaction
@@ -574,6 +595,8 @@ class Runner:
                 raise transaction.access.failure
             if self.on_modified is not None and (names := transaction.modified()):
                 self.on_modified(query, names)
+            if time.perf_counter() > budget.near_from:
+                self.health.on_use("query", name_of(type(query)), "time", budget.used())
             return result
         finally:
             self.current.transaction = None

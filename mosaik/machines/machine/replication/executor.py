@@ -100,6 +100,8 @@ class EffectsExecutor(ReplicaExecutor):
                     self._key = b""
             elif name == PACK_NAME:
                 self._packed[at] = names_in(command, result)
+                if not result:  # The importer sends all its calls again.
+                    self._outcomes[at] = name, "deferred"
             self._runner.apply(effects)
             if type(result) is bytes:
                 if encoded is not None:

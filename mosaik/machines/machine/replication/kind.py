@@ -98,6 +98,7 @@ class EffectsKind:
         self._runner.join(query_context, lambda: Budget(port.settings.election_timeout))
         self._runner.is_replica = True
         self._runner.node_label = port.node_label
+        self._runner.health = port.call_health
         return MachineLeader(port, self.machine, self._runner, applier, propose, defer)
 
     def schedule(self) -> _Schedule:

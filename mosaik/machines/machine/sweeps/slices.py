@@ -76,6 +76,11 @@ class Slice:
         #: The place in the source of the row that was visited last.
         self._place: Any = None
 
+    @property
+    def rows(self) -> int:
+        """The number of rows that it has visited, but at least one."""
+        return max(self._count, 1)
+
     def _take(self, rows: Iterator[tuple[Any, Cell, Cell]]) -> Iterator[tuple[Any, Cell, Cell]]:
         """Yield as many rows as this slice has time for, and move the cursor."""
         limit, deadline = min(self.sweep.limit, self._pace.rows), inf
@@ -185,7 +190,7 @@ class Slice:
         That is CPU time. On a busy host, slices would otherwise shrink until their commits cost the most.
         """
         seconds = max(time.thread_time() - self._cpu_started, 1e-6)
-        fitting = max(self._count, 1) * self._pace.seconds / seconds
+        fitting = self.rows * self._pace.seconds / seconds
         return int(min(2 * self.sweep.limit, max(fitting, FIRST_LIMIT), _MAX_LIMIT))
 
     def is_passing(self, rows: Rows, error: BaseException) -> bool:

@@ -68,6 +68,7 @@ from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
 from mosaik.schema.recorded import read_record, structure_of
+from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 from mosaik.storage.page_file import UnreadablePage
@@ -104,9 +105,10 @@ class VersionGate:
         if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
         try:
-            if not self._isolates_queries:
-                return self._machine.query(query)
-            return self._applier.isolation.run(self._machine.query, query)
+            if self._isolates_queries:
+                result = self._applier.isolation.run(self._machine.query, query)
+            else:
+                result = self._machine.query(query)
         except Rejected as rejection:
             raise detach(rejection) from None
         except UnreadablePage as error:
@@ -116,6 +118,9 @@ class VersionGate:
             self.on_query_failed(query, error)
             report_query_failure(self._port, self._applier.applied, query, error)
             raise
+        if self._port.call_health.failures:
+            self._port.call_health.on_success("query", name_of(type(query)))
+        return result
 
     def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:
         """Return the error for the first command that is newer than the applied version, or None."""

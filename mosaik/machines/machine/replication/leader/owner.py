@@ -10,6 +10,7 @@ from typing import Final
 
 from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit, View
+from mosaik.errors import AdditionNotInForce
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import Defer, Obstacle, Propose, Upgrade
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
@@ -23,7 +24,9 @@ from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.sweeps.store import find_sweep
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
+from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.names import NO_NAME, name_in
 from mosaik.state_machine.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")
@@ -167,13 +170,24 @@ class MachineLeader:
     def _spawn(self, function: Callable[[], None]) -> None:
         start_in_thread(None, function).add_done_callback(lambda _: self._port.wake())
 
+    def _name_of(self, command: object) -> str:
+        if not isinstance(command, bytes):
+            return name_of(type(command))
+        # Only a declared name is certain to be no data.
+        is_declared = not self._runner.definition.undeclared_name(command)
+        return name_in(command) if is_declared else NO_NAME
+
     def _on_failed(self, index: int, command: object, error: BaseException) -> None:
         activity = self._port.activity
         activity.counters.commands_failed += 1
-        kind: tuple[type, type] = (type(command), type(error))
-        if not self._port.failures.is_news(kind):
+        method = self._name_of(command)
+        # Timers, backfills, tasks and deployments have problems of their own.
+        is_early = isinstance(error, AdditionNotInForce) and not error.is_retired
+        if not (is_early or isinstance(command, InternalCommand)):
+            self._port.call_health.on_failure("command", method, error)
+        if not self._port.failures.is_news((method, type(error))):
             return
-        message = f"command {index} ({name_of(kind[0])}) failed with {type(error).__name__}"
+        message = f"command {index} ({method}) failed with {type(error).__name__}"
         activity.remember("command_failed", message, logging.WARNING)
         if isinstance(command, FireTimer):
             message += f", for the timer {command.key!r}, which will be tried again"

@@ -30,7 +30,7 @@ from mosaik.primitives.session_header import (
 )
 from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.schema.change import RowDoesNotFit
-from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.protocol.calls import name_of, text_of
 from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 #: A slice lasts this many seconds, or this fraction of a short election timeout. It is longer than other
@@ -48,7 +48,7 @@ _MAX_SLOW: Final = 1024
 #: The outcomes that use up no sequence number.
 _NOT_RUN: Final = (CommandStatus.TOO_NEW, CommandStatus.DEFERRED)
 
-#: Gets the index, the command and its exception.
+#: Gets the index, the command and its exception. A command that cannot be decoded comes as its bytes.
 FailureHandler = Callable[[int, object, BaseException], None]
 
 
@@ -168,11 +168,14 @@ class Tip(Executor):
         try:
             command = self._runner.commands.admit(payload)
         except AdditionNotInForce as error:
+            if error.is_retired:
+                self._on_failed(context.cursor.index, payload, error)
             encoded = self._sessions.codec.encode(error)
             return _without_changes(CommandStatus.FAILED, encoded)._replace(error=error)
         except CodecError as error:  # A validator may have changed its mind since the submission.
             failure = CommandFailed(f"CodecError: {text_of(error)}")
             self._runner.site_of(error, context).mark(failure)
+            self._on_failed(context.cursor.index, payload, error)
             return _without_changes(CommandStatus.FAILED, self._sessions.codec.encode(failure))
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             return _without_changes(CommandStatus.TOO_NEW, str(refusal).encode())
@@ -183,6 +186,8 @@ class Tip(Executor):
         evaluated = self._runner.run(self._draft, command, context, self._budget, room)
         self._finish_run(identity, started)
         if evaluated.error is None:
+            if self._runner.health.failures:
+                self._runner.health.on_success("command", name_of(type(command)))
             return evaluated
         hindrance = self._hindrance(command, evaluated.error)
         if hindrance is not None and self._defer(hindrance, number is not None):
@@ -190,7 +195,9 @@ class Tip(Executor):
             return _without_changes(CommandStatus.DEFERRED, reason.encode(errors="replace"))
         # An early call is no fault, but a timer has no caller that would learn of the delay.
         is_early = (
-            isinstance(evaluated.error, AdditionNotInForce) and type(command) is not FireTimer
+            isinstance(evaluated.error, AdditionNotInForce)
+            and not evaluated.error.is_retired
+            and type(command) is not FireTimer
         )
         if hindrance is not None or not is_early:
             self._on_failed(context.cursor.index, command, evaluated.error)
