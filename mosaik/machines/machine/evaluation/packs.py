@@ -16,8 +16,10 @@ lone command does, and the next call starts another. A call that does not succee
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextvars import Context
 from typing import Any, Final
 
+from mosaik._util.read_ahead import read_ahead
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.effects import (
@@ -40,6 +42,9 @@ _FRACTION: Final = 0.2
 _ENOUGH_BYTES: Final = 1 << 20
 #: More than the bytes by which the joined effects can exceed the sum of their parts.
 _FRAMING: Final = 32
+
+#: A decoded call, and the context variables in which it was decoded and will run.
+_Admitted = tuple[Any, Context]
 
 
 class PackRun:
@@ -65,18 +70,30 @@ class PackRun:
 
     def run(self, calls: Iterable[bytes], room: int, election_timeout: float) -> Evaluated:
         """Run as many of the first calls as succeed, and whose effects fit in `room` bytes."""
-        remaining = self._within_limits(calls, election_timeout)
+        remaining = self._within_limits(read_ahead(self._admitted(calls)), election_timeout)
         draft, total = self._draft, self._total
         while (last := self._run_transaction(remaining, room)) is not None:
             draft.rows.apply(last.changes)
         total.result = len(total.change_counts)
         return Evaluated(total, encode_effects(total), None)
 
-    def _run_transaction(self, calls: Iterator[bytes], room: int) -> CommandEffects | None:
+    def _admitted(self, calls: Iterable[bytes]) -> Iterator[_Admitted]:
+        """Decode the calls before the first that is refused. That does not depend on the rows."""
+        for call in calls:
+            variables = self._isolation.new_context()
+            try:
+                command = variables.run(self._admit, call)
+            except KeyboardInterrupt:
+                raise
+            except BaseException:  # noqa: BLE001 - as in `_run_call`
+                return
+            yield command, variables
+
+    def _run_transaction(self, calls: Iterator[_Admitted], room: int) -> CommandEffects | None:
         """Return the effects of its last call, which are still to be applied, or None if the pack ends."""
         with self._runner.packing(self._draft, self._context, self._budget) as transaction:
-            for call in calls:
-                effects = self._isolation.run(self._run_call, transaction, call, room)
+            for command, variables in calls:
+                effects = variables.run(self._run_call, transaction, command, room)
                 if effects is None or self._size > room:
                     return None
                 self._total.changes += effects.changes
@@ -87,11 +104,11 @@ class PackRun:
                     return effects
         return None
 
-    def _run_call(self, transaction: Transaction, call: bytes, room: int) -> CommandEffects | None:
+    def _run_call(self, transaction: Transaction, command: Any, room: int) -> CommandEffects | None:
         """Count the size of a call's effects, and return them if it has succeeded."""
         started = time.perf_counter()
         try:
-            effects = self._runner.run_packed(transaction, self._admit(call))
+            effects = self._runner.run_packed(transaction, command)
             size = len(encode_effects(effects))
             self._size += size
             self._budget.check()
@@ -103,7 +120,9 @@ class PackRun:
             self._runner.report_use(self._budget, size, room, started)
         return effects if effects.status is CommandStatus.SUCCEEDED else None
 
-    def _within_limits(self, calls: Iterable[bytes], election_timeout: float) -> Iterator[bytes]:
+    def _within_limits(
+        self, calls: Iterable[_Admitted], election_timeout: float
+    ) -> Iterator[_Admitted]:
         started = time.perf_counter()
         cpu_until = time.thread_time() + _CPU_SECONDS
         for call in calls:
