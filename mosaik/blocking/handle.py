@@ -204,7 +204,7 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         `KeyboardInterrupt` has an `ImportStopped` as its ``__cause__``.
         """
         target: Any = self._unwrap()
-        rows: Import = target._start_import(skip, timeout, on_progress, on_rejected)
+        rows = Import(target._import_target(), skip, timeout, on_progress, on_rejected)
         # A round may wait for a pack, and then for rows.
         limit = self._limit(wait_failure, 2 * timeout)
         return rows.run_blocking(commands, lambda: current().run(rows.send, limit=limit))

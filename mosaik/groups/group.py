@@ -18,7 +18,7 @@ from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, Rejected
 from mosaik.groups.bonds.interface import Bonds
 from mosaik.groups.clients.operations import Operation
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
-from mosaik.groups.importing import ROW_TIMEOUT, Import
+from mosaik.groups.importing import ROW_TIMEOUT, Import, ImportTarget
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_rotation import finish_key_rotation
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
@@ -300,20 +300,12 @@ class Group(Generic[C, Q, R]):
                 raised. It says which rows were applied, which are in doubt, and where to continue.
             ConfigError: An argument is invalid, or there are fewer rows than ``skip``.
         """
-        return await self._start_import(skip, timeout, on_progress, on_rejected).run(commands)
+        rows = Import(self._import_target(), skip, timeout, on_progress, on_rejected)
+        return await rows.run(commands)
 
-    def _start_import(
-        self,
-        skip: int,
-        timeout: Seconds,
-        on_progress: Callable[[int], object] | None,
-        on_rejected: Callable[[int, Rejected], object] | None,
-    ) -> Import:
-        encode = self._requests.codec.encode_checked
-        can_pack = self._requests.codec.can_pack
-        return Import(
-            encode, self._submit_row, skip, timeout, on_progress, on_rejected, can_pack=can_pack
-        )
+    def _import_target(self) -> ImportTarget:
+        codec = self._requests.codec
+        return ImportTarget(codec.encode_checked, self._submit_row, codec.can_pack)
 
     def _submit_row(
         self, command: Any, payload: bytes, timeout: float, _rows: Sequence[Any]

@@ -39,7 +39,7 @@ from collections.abc import (
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import (
@@ -102,28 +102,32 @@ class _Round:
         return {number: error for number, error in numbered if error is not None}
 
 
-class Import:
-    """One call of ``execute_each``.
+class ImportTarget(NamedTuple):
+    """What an import needs of a handle.
 
     ``submit`` takes a command, its result of ``encode``, a timeout, and the rows that the command stands for.
     ``can_pack`` tells whether that command may be a `Pack`.
     """
 
+    encode: Callable[[Any], bytes]
+    submit: Callable[[Any, bytes, float, Sequence[Any]], asyncio.Future[Any]]
+    can_pack: bool
+
+
+class Import:
+    """One call of ``execute_each``."""
+
     def __init__(
         self,
-        encode: Callable[[Any], bytes],
-        submit: Callable[[Any, bytes, float, Sequence[Any]], asyncio.Future[Any]],
+        target: ImportTarget,
         skip: int,
         timeout: Seconds,
         on_progress: Callable[[int], object] | None,
         on_rejected: Callable[[int, Rejected], object] | None,
-        *,
-        can_pack: bool,
     ) -> None:
         if type(skip) is not int or skip < 0:
             raise ConfigError(f"skip must be a number of rows, 0 or more, not {skip!r:.80}")
-        self._encode = encode
-        self._submit = submit
+        self._encode, self._submit, self._can_pack = target
         self._timeout = seconds("timeout", timeout)
         self._on_progress = on_progress
         self._on_rejected = on_rejected
@@ -132,7 +136,6 @@ class Import:
         self._round_rows = 1
         #: The seconds of the fastest round since the last one of a single row.
         self._latency = inf
-        self._can_pack = can_pack
         #: The rounds that are still to go unpacked, and how many did after the last pack.
         self._unpacked_rounds = self._pack_pause = 0
         self._has_ended = False

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import ConfigError, ImportStopped, Machine, Rejected, command, query
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown, PermissionDenied
-from mosaik.groups.importing import MAX_ROUND_ROWS, Import
+from mosaik.groups.importing import MAX_ROUND_ROWS, Import, ImportTarget
 from tests.client.member import member
 from tests.client.processes import with_clients
 
@@ -157,7 +157,7 @@ async def test_pack_with_an_unknown_outcome_is_not_followed_by_its_rows() -> Non
         return future
 
     with pytest.raises(ImportStopped) as stop:
-        await Import(bytes, submit, 0, 1, None, None, can_pack=True).run([0] * 20)
+        await Import(ImportTarget(bytes, submit, can_pack=True), 0, 1, None, None).run([0] * 20)
     assert (sent, stop.value.skip, stop.value.in_doubt) == ([1] * 7 + [8], 7, [*range(8, 16)])
 
 
@@ -173,15 +173,8 @@ class FakeLeader:
         self._patch = patch
 
     async def run(self, rows: list[Any], size: int = 1, on_rejected: Any = None) -> None:
-        work = Import(
-            lambda _: bytes(size),
-            self._submit,
-            0,
-            1,
-            self.rounds.append,
-            on_rejected,
-            can_pack=False,
-        )
+        target = ImportTarget(lambda _: bytes(size), self._submit, can_pack=False)
+        work = Import(target, 0, 1, self.rounds.append, on_rejected)
         with self._patch.context() as patch:
             patch.setattr(asyncio.get_running_loop(), "time", lambda: self._now)
             await work.run(rows)
