@@ -174,6 +174,27 @@ async def test_stopped_import_names_the_line_and_its_advice_works(node: Node) ->
 
 
 @pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("content", "error"),
+    [
+        (b"key,vaule\n1,a\n", "unknown column 'vaule'"),
+        (b"key\n1\n", "Missing required argument 'value'"),
+        (b"key,key\n1,1\n", "2 columns have the name"),
+        (b"key,valu\xe9\n1,a\n", "the text is not UTF-8"),
+    ],
+)
+@pytest.mark.slow_variants
+async def test_import_with_a_bad_header_advises_to_correct_it_and_not_to_skip(
+    node: Node, content: bytes, error: str
+) -> None:
+    Path("a.csv").write_bytes(content)
+    _, errors = await node.run("execute put --rows a.csv", 1)
+    assert f"a.csv, header: {error}" in errors
+    assert "No row was applied. Correct the header" in errors
+    assert "--skip" not in errors
+
+
+@pytest.mark.real_time
 async def test_export_starts_again_when_its_member_is_lost(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

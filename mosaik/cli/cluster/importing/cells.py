@@ -75,6 +75,11 @@ class CellReader:
                 f'expected {names}, written as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
             ) from None
 
+    def read_extra(self, cell: Any) -> Any:
+        """Do `read` for a model's extra field. Its column has a cell also in the rows that lack it."""
+        value = self.read(cell)
+        return OMITTED if value is None else value
+
     def _read_empty(self) -> Any:
         if self._allows_none:
             return None

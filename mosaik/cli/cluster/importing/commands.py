@@ -1,13 +1,17 @@
 """`CommandBuilder`, which matches columns with a command's arguments, or with the fields of its record."""
 
-from collections.abc import Set
-from typing import Any, get_args
+from collections.abc import Callable, Collection, Mapping, Set
+from typing import Any, NamedTuple, get_args
 
 from mosaik.cli.cluster.importing.cells import OMITTED, CellReader
+from mosaik.cli.cluster.importing.files import ColumnError
 from mosaik.encoding.annotations import bare_type, bound_fields, class_in, unaliased
 from mosaik.encoding.records import construct_record, is_record
 from mosaik.encoding.wire_type import allows_extra, extra_type
 from mosaik.state.export.plain import KEY_COLUMN
+
+#: The name of a field, its column, and what reads a cell of that.
+_Source = tuple[str, str, Callable[[Any], Any]]
 
 
 class _Fields:
@@ -16,9 +20,10 @@ class _Fields:
     def __init__(self, of: Any, *, is_text: bool) -> None:
         self.cls = class_in(of)
         optional = getattr(self.cls, "__optional_keys__", ())
+        self.required = {it.name for it in bound_fields(of) if not it.has_default} - {*optional}
         self.readers = {
             it.name: CellReader(
-                it.annotation, is_optional=it.has_default or it.name in optional, is_text=is_text
+                it.annotation, is_optional=it.name not in self.required, is_text=is_text
             )
             for it in bound_fields(of)
         }
@@ -27,19 +32,23 @@ class _Fields:
             values = get_args(bare_type(extra_type(self.cls)))[-1]
             self.extra = CellReader(values, is_optional=True, is_text=is_text)
 
-    def read(self, cells: dict[str, Any], others: Set[str] = frozenset()) -> dict[str, Any]:
-        """Return the values of the cells that are its fields. ``others`` are no extra fields."""
-        values: dict[str, Any] = {}
-        for name, cell in cells.items():
-            reader = self.readers.get(name) or (None if name in others else self.extra)
-            try:
-                value = OMITTED if reader is None else reader.read(cell)
-            except (ValueError, TypeError) as error:
-                raise ValueError(f"{name}: {_describe(error)}") from None
-            # A column has a cell in every row, also for an extra field that only some rows have.
-            if value is not OMITTED and (value is not None or reader is not self.extra):
-                values[name] = value
-        return values
+    def sources(self, columns: Mapping[str, str], others: Set[str] = frozenset()) -> list[_Source]:
+        """Return the source of each name that is one of its fields. ``others`` are no extra fields."""
+        sources: list[_Source] = []
+        for name, column in columns.items():
+            if name in self.readers:
+                sources.append((name, column, self.readers[name].read))
+            elif self.extra is not None and name not in others:
+                sources.append((name, column, self.extra.read_extra))
+        return sources
+
+
+class _Layout(NamedTuple):
+    """Where rows with these columns have the arguments and, unless it is one cell, the record's fields."""
+
+    columns: tuple[str, ...]
+    arguments: list[_Source]
+    record: list[_Source] | None
 
 
 class CommandBuilder:
@@ -47,7 +56,6 @@ class CommandBuilder:
 
     def __init__(self, name: str, call: Any, *, is_text: bool) -> None:
         self._arguments = _Fields(call, is_text=is_text)
-        self._required = {it.name for it in bound_fields(call) if not it.has_default}
         types = {it.name: bare_type(unaliased(it.annotation)) for it in bound_fields(call)}
         records = [argument for argument, of in types.items() if is_record(class_in(of))]
         self._takes = f"{name} takes the columns: {', '.join(types) or 'none'}"
@@ -56,42 +64,70 @@ class CommandBuilder:
         if self._record_name:
             self._record = _Fields(types[self._record_name], is_text=is_text)
             self._takes += f"; or in place of {records[0]}: {', '.join(self._record.readers)}"
+        #: That of the previous row, which the next one usually has too.
+        self._layout: _Layout | None = None
 
     def build(self, cells: dict[str, Any]) -> Any:
         """Return the command of a row, or raise `ValueError`. Validators and default factories run."""
+        layout, columns = self._layout, tuple(cells)
+        if layout is None or layout.columns != columns:
+            layout = self._layout = self._match(columns)
+        values = _read(layout.arguments, cells)
+        if self._record is not None and layout.record is not None:
+            fields = _read(layout.record, cells)
+            values[self._record_name] = self._construct(self._record, fields)
+        return self._construct(self._arguments, values)
+
+    def _match(self, columns: tuple[str, ...]) -> _Layout:
+        """Find the field of each column, or raise `ColumnError`."""
         arguments = self._arguments
-        key = cells.pop(KEY_COLUMN, OMITTED)
-        given = cells | {"key": key} if key is not OMITTED and "key" in arguments.readers else cells
-        unknown = cells.keys() - arguments.readers.keys()
-        record = self._record if self._has_fields(cells, unknown) else None
+        named = {column: column for column in columns if column != KEY_COLUMN}
+        given = named.copy()
+        if KEY_COLUMN in columns and "key" in arguments.readers:
+            given["key"] = KEY_COLUMN
+        unknown = named.keys() - arguments.readers.keys()
+        record = self._record if self._has_fields(named, unknown) else None
         if record is not None:
             unknown -= record.readers.keys()
-            given = {name: cell for name, cell in given.items() if name != self._record_name}
+            given.pop(self._record_name, None)
         if unknown and (record or arguments).extra is None:
             name = min(unknown)
-            has_other_separator = len(cells) == 1 and (";" in name or "\t" in name)
+            has_other_separator = len(named) == 1 and (";" in name or "\t" in name)
             remedy = "separate the columns with commas" if has_other_separator else self._takes
-            raise ValueError(f"unknown column {name!r:.100}; {remedy}")
-        values = arguments.read(given)
-        if record is not None:
-            fields = record.read(cells, arguments.readers.keys())
-            values[self._record_name] = self._construct(record.cls, fields)
-        return self._construct(arguments.cls, values)
+            raise ColumnError(f"unknown column {name!r:.100}; {remedy}")
+        fields = None if record is None else record.sources(named, arguments.readers.keys())
+        return _Layout(columns, arguments.sources(given), fields)
 
-    def _has_fields(self, cells: dict[str, Any], unknown: Set[str]) -> bool:
+    def _has_fields(self, columns: Collection[str], unknown: Set[str]) -> bool:
         """Return True if a row has the record as its fields, and not as one cell."""
         name = self._record_name
-        if name in cells:
+        if name in columns:
             return bool(unknown) and self._record is not None and name in self._record.readers
-        return bool(unknown) or name in self._required
+        return bool(unknown) or name in self._arguments.required
 
-    def _construct(self, cls: Any, values: dict[str, Any]) -> Any:
+    def _construct(self, fields: _Fields, values: dict[str, Any]) -> Any:
         try:
-            return construct_record(cls, values)
+            return construct_record(fields.cls, values)
         except TypeError as error:
-            raise ValueError(f"{error}; {self._takes}") from None
+            text, may_lack_field = f"{error}; {self._takes}", True
         except ValueError as error:
-            raise ValueError(_describe(error)) from None
+            text = _describe(error)
+            may_lack_field = "Field required" in text  # Pydantic's words
+        # A required field has a value if it has a column.
+        lacks_column = may_lack_field and not fields.required <= values.keys()
+        raise ColumnError(text) if lacks_column else ValueError(text)
+
+
+def _read(sources: list[_Source], cells: dict[str, Any]) -> dict[str, Any]:
+    values: dict[str, Any] = {}
+    for name, column, read in sources:
+        try:
+            value = read(cells[column])
+        except (ValueError, TypeError) as error:
+            raise ValueError(f"{name}: {_describe(error)}") from None
+        if value is not OMITTED:
+            values[name] = value
+    return values
 
 
 def _describe(error: Any) -> str:

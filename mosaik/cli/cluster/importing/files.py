@@ -24,6 +24,10 @@ _READ_ROWS: Final = 256
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
+class ColumnError(ValueError):
+    """The columns are at fault, and not the value of a cell."""
+
+
 class RowFile(ABC):
     """An open file of rows. Its methods raise `ValueError` for what is malformed.
 
@@ -31,10 +35,12 @@ class RowFile(ABC):
         unit: What `position` counts.
         position: Where the row starts that is being read or was read last, counted from 1.
         is_text: Whether a cell is text of any type. Otherwise it is a typed value, or JSON as a `Raw`.
+        has_header: Whether the file names the columns once, for all rows.
     """
 
     unit = "line"
     is_text = False
+    has_header = True
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -65,6 +71,8 @@ class RowFile(ABC):
 
 
 class _JsonLines(RowFile):
+    has_header = False
+
     def rows(self) -> Iterator[bytes]:
         for line in self._lines():
             _check_size(len(line))
@@ -104,7 +112,12 @@ class _Csv(RowFile):
                 source.clear()
                 self.position = reader.line_num + 1
         except csv.Error as error:
-            raise ValueError(f"this is not CSV ({error}); check the quotes of the row") from None
+            problem = f"this is not CSV ({error}); check the quotes of the row"
+        except ValueError as error:
+            problem = str(error)
+        else:
+            return
+        raise ValueError(problem) if self._names else ColumnError(problem)
 
     def cells(self, row: tuple[list[str], bytes]) -> dict[str, Any]:
         texts = row[0]

@@ -3,18 +3,21 @@
 import asyncio
 import json
 from collections.abc import Iterator
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import click
 
+from mosaik._util.read_ahead import read_ahead
 from mosaik.cli.cluster.connection import Exit, status_of
 from mosaik.cli.cluster.importing.commands import CommandBuilder
-from mosaik.cli.cluster.importing.files import RowFile
+from mosaik.cli.cluster.importing.files import ColumnError, RowFile
 from mosaik.cli.output import ProgressBar, format_count, print_warning, printable, progress_bar
 from mosaik.client import Client
 from mosaik.errors import ERROR_RESULTS, ImportStopped, Rejected
-from mosaik.groups.importing import MAX_ROUND_ROWS, describe_outcome
+from mosaik.groups.importing import describe_outcome
 
 
 class FileImport:
@@ -28,8 +31,10 @@ class FileImport:
         self._builder = builder
         self._skip = skip
         self._as_json = as_json
-        #: The position in the file of each row that a report can still name.
-        self._positions: dict[int, int] = {}
+        #: The number of rows that are skipped or finished, and the position in the file of the last one.
+        self._passed = self._passed_position = 0
+        #: The position of each later row that has been read. A report can name only these.
+        self._positions: list[int] = []
         self._rejected = 0
 
     async def run(self, client: Client[Any, Any, Any], timeout: float, *, keep_going: bool) -> int:
@@ -45,6 +50,7 @@ class FileImport:
                     self._commands(bar),
                     skip=self._skip,
                     timeout=timeout,
+                    on_progress=partial(self._pass, bar),
                     on_rejected=on_rejected if keep_going else None,
                 )
         except ImportStopped as stop:
@@ -62,15 +68,29 @@ class FileImport:
         return Exit.FAILED if self._rejected else Exit.OK
 
     def _commands(self, bar: ProgressBar) -> Iterator[Any]:
-        file = self._file
-        for number, row in enumerate(file.rows(), 1):
-            bar(file.position - self._positions.get(number - 1, 0))
-            self._positions[number] = file.position
-            self._positions.pop(number - MAX_ROUND_ROWS - 1, None)
-            yield None if number <= self._skip else self._builder.build(file.cells(row))
+        rows = self._rows()
+        for _ in islice(rows, self._skip):
+            self._pass(bar, 1)
+            yield None
+        yield from read_ahead(self._builder.build(self._file.cells(row)) for row in rows)
+
+    def _rows(self) -> Iterator[Any]:
+        for row in self._file.rows():
+            self._positions.append(self._file.position)
+            yield row
+
+    def _pass(self, bar: ProgressBar, count: int) -> None:
+        """Show the progress of rows that no report will name any more."""
+        position = self._positions[count - 1]
+        bar(position - self._passed_position)
+        self._passed_position = position
+        self._passed += count
+        del self._positions[:count]
 
     def _position(self, row: int) -> int:
-        return self._positions.get(row, self._file.position)  # The row could not be read.
+        at = row - self._passed - 1
+        was_read = at < len(self._positions)
+        return self._positions[at] if was_read else self._file.position
 
     def _describe(self, row: int, error: BaseException) -> str:
         where = f"row {row}"
@@ -79,11 +99,23 @@ class FileImport:
         return printable(f"{self._path}, {where}: {_text_of(error)}")
 
     def _print_stop(self, stop: ImportStopped) -> None:
+        cause = stop.__cause__
+        if isinstance(cause, ColumnError) and self._file.has_header and stop.skip == self._skip:
+            print_warning(printable(f"{self._path}, header: {cause}"))
+            print_warning("No row was applied. Correct the header, and run the same command again")
+        else:
+            self._print_rows(stop)
+        if self._as_json:
+            left_out = sum(row < stop.skip for row in (*stop.failed, *stop.in_doubt))
+            applied = stop.skip - self._skip - self._rejected - left_out
+            self._print_json(applied, stop.skip, stop.failed, stop.in_doubt)
+
+    def _print_rows(self, stop: ImportStopped) -> None:
         for row, error in stop.failed.items():
             print_warning(self._describe(row, error))
         cause = stop.__cause__
         if isinstance(cause, ValueError) and not stop.failed:  # among the skipped rows
-            print_warning(self._describe(max(self._positions, default=0) + 1, cause))
+            print_warning(self._describe(self._passed + 1, cause))
         elif cause not in stop.failed.values():
             print_warning(printable(str(cause or "interrupted")))
         if stop.in_doubt and self._file.unit == "line":
@@ -91,10 +123,6 @@ class FileImport:
             last = self._position(stop.in_doubt[-1])
             print_warning(f"the rows in doubt start on lines {first} to {last}")
         print_warning(describe_outcome(stop.skip, stop.failed, stop.in_doubt, "--skip "))
-        if self._as_json:
-            left_out = sum(row < stop.skip for row in (*stop.failed, *stop.in_doubt))
-            applied = stop.skip - self._skip - self._rejected - left_out
-            self._print_json(applied, stop.skip, stop.failed, stop.in_doubt)
 
     def _print_json(
         self, applied: int, skip: int, failed: dict[int, Exception], in_doubt: list[int]
