@@ -9,6 +9,7 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.primitives.position import Cursor
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.values.table import Bounds
 
 
 class MachineContext(NamedTuple):
@@ -28,27 +29,45 @@ class MachineContext(NamedTuple):
     version: int
     caller: str | None
 
-    def start(self, backfill: Backfill, *, key: str, then: Command[Any] | None = None) -> None:
+    def start(
+        self,
+        backfill: Backfill,
+        *,
+        key: str,
+        then: Command[Any] | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | bytes | tuple[Any, ...] | None = None,
+        after: object = None,
+    ) -> None:
         """From a command or from `Machine.migrate`, start a `backfill`. If that raises, none starts.
 
         A backfill is a timer, so `Machine.cancel` and ``mosaik timer`` work with its key.
+
+        Over a `Table`, it can cover a range of keys, with the bounds of `Table.range`. It then reads no
+        other rows.
 
         Args:
             backfill: A method of this machine and its arguments, such as ``Trail.anonymize(email)``.
             key: A name of up to 1,024 characters, which no timer or running backfill has. To start one
                 again from its first row, cancel it first.
             then: A command that runs once after the last row, as a timer's does.
+            start: The lowest key. A tuple may be shorter than the keys.
+            stop: The key before which the range ends.
+            prefix: The first characters, bytes or items of the keys.
+            after: The key after which the range begins.
 
         Raises:
             CodecError: A call is not one of this machine.
-            ConfigError: No command is running, the key is in use, 1,000 backfills are running, or the
-                arguments of both calls exceed 64 KiB.
+            ConfigError: No command is running, the key is in use, 1,000 backfills are running, the
+                arguments of both calls exceed 64 KiB, or there is a bound and the attribute is a dict.
+            TypeError: A bound cannot be compared with the keys.
             AdditionNotInForce: Some member's code lacks the backfill.
         """
         runner = active_runner()
         if runner is None or runner.current.transaction.access.is_query:
             raise ConfigError("context.start() works only in a command or in migrate()")
-        runner.start_backfill(backfill, key, then)
+        runner.start_backfill(backfill, key, then, Bounds(start, stop, prefix, after))
 
 
 class PackedContext:

@@ -19,7 +19,8 @@ from mosaik.state_machine.values.table import Table
 _WRITES: Final = (
     *("__setitem__", "__delitem__", "__iadd__", "__isub__", "__imul__"),
     *("__iand__", "__ior__", "__ixor__", "add", "append", "appendleft", "clear"),
-    *("difference_update", "discard", "extend", "extendleft", "insert", "intersection_update"),
+    *("delete_range", "difference_update", "discard", "extend", "extendleft", "insert"),
+    "intersection_update",
     *("move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault"),
     *("sort", "subtract", "symmetric_difference_update", "update"),
 )

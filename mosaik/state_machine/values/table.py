@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from itertools import islice
 from reprlib import recursive_repr
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from sortedcontainers import SortedDict
 
@@ -78,8 +78,43 @@ class Table(MutableMapping[K, V]):
                 datetime with an aware one.
             ValueError: The limit is negative.
         """
-        if limit is not None and limit < 0:
-            raise ValueError(f"limit must be 0 or more, not {limit}")
+        _require_valid_limit(limit)
+        low, high = self._limits(start, stop, prefix, after, reverse)
+        return islice(self._between(low, high, reverse), limit)
+
+    def delete_range(
+        self,
+        *,
+        start: K | tuple[Any, ...] | None = None,
+        stop: K | tuple[Any, ...] | None = None,
+        prefix: str | bytes | tuple[Any, ...] | None = None,
+        after: K | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> int:
+        """Remove the rows that `range` returns for the same arguments, and return their number.
+
+        The time that it takes depends on those rows, and not on the size of the table. The indexes of the
+        table lose their entries too.
+
+        A command has a time limit. So pass a ``limit``, such as 1,000, and schedule the command again
+        while the result equals that.
+
+        Raises:
+            TypeError: A bound cannot be compared with the keys. No row is removed.
+            ValueError: The limit is negative.
+        """
+        _require_valid_limit(limit)
+        low, high = self._limits(start, stop, prefix, after, reverse)
+        places = [*islice(self._places(low, high, reverse), limit)]
+        for place in places:
+            self._delete_at(place)
+        return len(places)
+
+    def _limits(
+        self, start: object, stop: object, prefix: object, after: object, reverse: bool
+    ) -> tuple[bytes, bytes]:
+        """Return the lowest place of a range, and the place before which it ends."""
         cursor: Any = after
         if type(after) is list:  # JSON has no tuples.
             cursor = tuple(cursor)
@@ -92,7 +127,7 @@ class Table(MutableMapping[K, V]):
             high = min(high, self._bound("after", cursor)[1])
         elif after is not None:
             low = max(low, self._bound("after", cursor)[1] + END)
-        return islice(self._between(low, high, reverse), limit)
+        return low, high
 
     def _bound(self, name: str, given: object) -> tuple[Any, bytes]:
         """Return a bound in the declared type, and its bytes."""
@@ -151,6 +186,16 @@ class Table(MutableMapping[K, V]):
 
     def _first_place(self, low: bytes, high: bytes) -> bytes | None:
         return next(self._pairs.irange(low, high, (True, False)), None)
+
+    def _places(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
+        """Iterate without decoding any row. The table must not change meanwhile."""
+        return self._pairs.irange(low, high, (True, False), reverse)
+
+    def _estimate_between(self, low: bytes, high: bytes) -> int:
+        return self._pairs.bisect_left(high) - self._pairs.bisect_left(low)
+
+    def _delete_at(self, place: bytes) -> None:
+        del self._pairs[place]
 
     def _key_at(self, place: bytes) -> K:
         return self._pairs[place][0]
@@ -217,6 +262,26 @@ class Table(MutableMapping[K, V]):
         return f"Table({dict(self.range())!r})"
 
 
+class Bounds(NamedTuple):
+    """The arguments of `Table.range` that select keys."""
+
+    start: object = None
+    stop: object = None
+    prefix: object = None
+    after: object = None
+
+
+def locate(table: Table[Any, Any], bounds: Bounds) -> tuple[bytes, bytes, int]:
+    """Return the lowest place that a range allows, the place of its last row, and about how many rows it has.
+
+    Both places are empty if it has no row. Only the ends of the range are read.
+    """
+    low, high = table._limits(*bounds, reverse=False)  # pyright: ignore[reportPrivateUsage]
+    if (last := next(table._places(low, high, True), None)) is None:  # pyright: ignore[reportPrivateUsage]
+        return b"", b"", 0
+    return low, last, table._estimate_between(low, high)  # pyright: ignore[reportPrivateUsage]
+
+
 def set_key_type(table: Table[Any, Any], key_type: KeyType | None) -> None:
     """Make a real table convert the keys and bounds that it gets from now on."""
     table._key_type = key_type  # pyright: ignore[reportPrivateUsage]
@@ -228,6 +293,11 @@ def convert_keys(table: Table[Any, Any], key_type: KeyType) -> None:
     set_key_type(table, None)
     table.update([(new, table.pop(old)) for old, new in changed])
     set_key_type(table, key_type)
+
+
+def _require_valid_limit(limit: int | None) -> None:
+    if limit is not None and limit < 0:
+        raise ValueError(f"limit must be 0 or more, not {limit}")
 
 
 def _are_date_and_datetime(one: str, other: str) -> bool:

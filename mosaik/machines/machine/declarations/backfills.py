@@ -100,7 +100,7 @@ def backfill(over: str, *, name: str | None = None) -> _BackfillDecorator:
     """Declare a method of a `Machine` that the leader calls for each row of an attribute, between commands.
 
     The method takes the key, the row, and then annotated arguments as a command does. It may do all that a
-    command may, and returns None. `MachineContext.start` starts it.
+    command may, and returns None. `MachineContext.start` starts it, for all rows or for a range of a `Table`.
 
     A key that the attribute has from the start until its turn is visited exactly once, with its value at
     that moment, also through changes of leader. A key that is added later may not be. If the method raises,

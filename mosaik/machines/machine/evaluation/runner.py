@@ -114,7 +114,7 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.read_only import read_only_copy
-from mosaik.state_machine.values.table import Table, set_key_type
+from mosaik.state_machine.values.table import Bounds, Table, set_key_type
 
 #: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
 SNAPSHOT_MARK: Final = b"\0rows1"
@@ -232,7 +232,7 @@ class Runner:
             return self.commands.without_tags(encoded)
         return self.commands.defer(encoded, f"it {verb}s")
 
-    def start_backfill(self, backfill: object, key: object, then: object) -> None:
+    def start_backfill(self, backfill: object, key: object, then: object, bounds: Bounds) -> None:
         """Do `MachineContext.start` in the running command or hook."""
         transaction = self.current.transaction
         assert transaction is not None
@@ -240,7 +240,7 @@ class Runner:
         version, now_ms = transaction.context.version, transaction.context.time_ms
         call = self.encode_deferred(backfill, version, "start")
         sequel = b"" if then is None else self.encode_deferred(then, version, "schedule")
-        sweep = new_backfill(self.definition, transaction, call, sequel)
+        sweep = new_backfill(self.definition, transaction, call, sequel, bounds)
         transaction.timers_to_change(check_key(key)).start(key, call, now_ms, 0, sweep)
 
     # -- attributes ---------------------------------------------------------------------------------

@@ -51,4 +51,4 @@ class IndexView(TableView):
     def _refuse(self, *_arguments: Any, **_named: Any) -> NoReturn:
         raise write_refusal(self._elements.where)
 
-    __setitem__ = __delitem__ = setdefault = pop = popitem = clear = _refuse
+    __setitem__ = __delitem__ = setdefault = pop = popitem = clear = delete_range = _refuse

@@ -194,6 +194,10 @@ class Collection:
             before_last + bisect_left(leaves[-1].places, high) - bisect_left(leaves[0].places, low)
         )
 
+    def estimate_between(self, low: Any, high: Any) -> int:
+        """Do `count_between`, or approximate it where that would have to read from the disk."""
+        return self.count_between(low, high)
+
     def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
         """Store a row, and return the one that it replaces."""
         self.writes += 1

@@ -104,6 +104,15 @@ class PagedCollection(Collection):
             if first >= last:
                 return
 
+    def estimate_between(self, low: Any, high: Any) -> int:
+        """Read only the pages at both ends. Those between them count with the average of the others."""
+        first, last = bisect_right(self._bounds, low), bisect_left(self._bounds, high)
+        if (inner := last - first - 1) <= 0:
+            return self.count_between(low, high)
+        head, tail = self.pages[first].places, self.pages[last].places
+        at_ends = len(head) - bisect_left(head, low) + bisect_left(tail, high)
+        return at_ends + inner * (self.count - len(head) - len(tail)) // (len(self.pages) - 2)
+
     def changed_since(self, fork: Collection) -> Iterator[tuple[Any, Cell, Cell]]:
         """Read only the pages that the two do not share. Encodings tell `0`, `0.0` and `False` apart."""
         shared = set(map(id, fork._leaves))

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from mosaik.errors import CodecError, ConfigError, DuplicateKey, Rejected
+from mosaik.errors import AdditionNotInForce, CodecError, ConfigError, DuplicateKey, Rejected
 from mosaik.machines.machine.declarations.backfills import BackfillMethod
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
@@ -11,14 +11,14 @@ from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
 from mosaik.schema.calls.names import name_in
 from mosaik.state_machine.values.keys import table_place_of
-from mosaik.state_machine.values.table import Table
+from mosaik.state_machine.values.table import Bounds, Table, locate
 
 #: The limit for the call of a backfill and the command that follows it. Each slice logs them again.
 _MAX_CALL_BYTES: Final = 64 << 10
 
 
 def new_backfill(
-    definition: Definition, transaction: Transaction, call: bytes, then: bytes
+    definition: Definition, transaction: Transaction, call: bytes, then: bytes, bounds: Bounds
 ) -> Sweep:
     """Return the sweep for two encoded calls, of which the second may be empty."""
     name = name_in(call)
@@ -28,12 +28,20 @@ def new_backfill(
             "Store them in an attribute, and read them there"
         )
     source = definition.backfill_sources[name]
-    rows, end = transaction.get(source), None
-    if issubclass(
-        type(rows), Table
-    ):  # A view may stand for one, and still have the rows of a dict.
-        end = table_place_of(next(reversed(rows))) if rows else b""
-    return Sweep(SweepKind.BACKFILL, name, source, len(rows), end=end, then=then)
+    rows = transaction.get(source)
+    # A view may stand for a table, and still have the rows of a dict.
+    if issubclass(type(rows), Table):
+        start, end, total = locate(rows, bounds)
+        return Sweep(SweepKind.BACKFILL, name, source, total, start=start, end=end, then=then)
+    if bounds == Bounds():
+        return Sweep(SweepKind.BACKFILL, name, source, len(rows), then=then)
+    where = definition.state.attributes[source].where
+    if isinstance(rows, Table):
+        raise AdditionNotInForce.of(f"it starts a backfill over a range of the new Table {where}")
+    raise ConfigError(
+        f"the backfill {name} cannot cover a range, because {where} is not sorted by key. Declare "
+        "it as a Table, or leave out start=, stop=, prefix= and after="
+    )
 
 
 def visitor_of(
@@ -58,7 +66,7 @@ def complete_backfills(
     while timers is not None and (started := timers.first_staged_sweep()):
         timer, sweep = started
         visit = visitor_of(definition, machine, sweep, read(timer.command))
-        for key in list(transaction.get(sweep.source)):
+        for key in _keys_to_visit(transaction.get(sweep.source), sweep):
             if key in (rows := transaction.get(sweep.source)):
                 visit(key, rows[key])
             if timers.sweep(timer.key) is not sweep:
@@ -67,6 +75,12 @@ def complete_backfills(
             timers.stage(timer.key, None)
             if sweep.then:
                 _run_sequel(definition, machine, transaction, read(sweep.then))
+
+
+def _keys_to_visit(rows: Any, sweep: Sweep) -> list[Any]:
+    if not isinstance(sweep.end, bytes):
+        return list(rows)
+    return [key for key in rows if sweep.start <= table_place_of(key) <= sweep.end]
 
 
 def _run_sequel(definition: Definition, machine: Any, transaction: Transaction, call: Any) -> None:

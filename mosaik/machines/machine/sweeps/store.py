@@ -38,6 +38,7 @@ class Sweep(msgspec.Struct, frozen=True, omit_defaults=True):
         definition: The text of an index's definition.
         then: The encoded command that follows a backfill. Once that `is_finished`, its timer holds this.
         fault: Why it is stopped. It quotes keys at most.
+        start: The lowest place to visit, for a backfill over a range of a table.
     """
 
     kind: SweepKind
@@ -52,6 +53,7 @@ class Sweep(msgspec.Struct, frozen=True, omit_defaults=True):
     then: bytes = b""
     is_finished: bool = False
     fault: str = ""
+    start: bytes = b""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

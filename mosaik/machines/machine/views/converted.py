@@ -73,6 +73,12 @@ class UnsortedTableView(DictView):
     def range(self, **conditions: Any) -> Iterator[tuple[Any, Any]]:
         return ((key, self[key]) for key, _ in self._keys().range(**conditions) if key in self)
 
+    def delete_range(self, **conditions: Any) -> int:
+        keys = [key for key, _ in self._keys().range(**conditions)]
+        for key in keys:
+            del self[key]
+        return len(keys)
+
     def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
         keys = (key for key, _ in self._keys().range(reverse=reverse) if key in self)
         if what == KEYS:

@@ -178,6 +178,18 @@ class TableView(_MappingView, Table[Any, Any]):
         place: bytes | None = self._elements.rows.first_place(low, high)
         return place
 
+    def _places(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
+        elements = self._elements
+        for places, _, _ in elements.rows.scan(low, high, reverse=reverse) if low < high else ():
+            elements.access.check()
+            yield from places
+
+    def _estimate_between(self, low: bytes, high: bytes) -> int:
+        return self._elements.rows.estimate_between(low, high)
+
+    def _delete_at(self, place: bytes) -> None:
+        self._elements.delete(place)
+
     def _key_at(self, place: bytes) -> Any:
         return self._elements.key(self._elements.row(place)[0])
 

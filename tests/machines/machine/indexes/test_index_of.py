@@ -87,6 +87,7 @@ def test_write_to_an_index_fails_the_command() -> None:
         "clear()",
         "pop(1)",
         "popitem()",
+        "delete_range(limit=1)",
         "update({2: 'a'})",
         "setdefault(2)",
         "__delitem__(1)",

@@ -82,6 +82,7 @@ STEPS: Final = (
     Step("self.tags = {{{k}, {n}}}"),
     Step("self.index[{k}] = [{n}]"),
     Step("self.index.pop({k}, None)"),
+    Step("seen.append(str(self.index.delete_range(start={k}, limit=2)))"),
     Step("self.recent[{k}] = {n}; self.recent.move_to_end({k}, last={n} % 2)"),
     Step("self.groups[{k}].append({n})"),
     Step("self.counts.update([{k}, {k}])"),

@@ -38,6 +38,8 @@ MAP_WRITES: Final = """a[k] = v(); a[k] = v(); b[k] = v(); del a[k]; a.pop(k); a
 a.setdefault(k, v()); a.update(o); b.update(o); a.update(x=v()); a[k].append(i); a[k] += 1; b[k] = a.pop(k)
 a[k] = a.pop(k); [a.pop(x) for x in a]; [x.append(1) for x in a.values() if type(x) is list]
 [(x, k in a and a.__setitem__(k, v())) for x in a.values()]"""
+RANGES: Final = """a.delete_range(stop=k, limit=i); a.delete_range(after=k, reverse=True, limit=2)
+a.delete_range(prefix=k); a.delete_range(start=k, stop='b'); [(x, a.delete_range(after=x, limit=1)) for x in a]"""
 DICT_READS: Final = f"{MAP_READS}; list(reversed(a.items())); repr(a.keys()); a.fromkeys('ab')"
 SET_READS: Final = """a.union(o, b); a.intersection(o, b); a.difference(o); a.symmetric_difference(o)
 a.issubset(o); a.issuperset(o); a.isdisjoint(o); frozenset(o) - a; frozenset(o) & a; a | [1]; [1] - a"""
@@ -69,7 +71,7 @@ KINDS: Final[dict[str, tuple[Any, Any, str, str]]] = {
         Table,  # The keys are of all kinds, and a declared kind would limit the bounds.
         Table(),
         f"{MAP_READS}; list(a.range(start=k, limit=3)); list(a.range(stop=k, reverse=True))",
-        f"{MAP_WRITES}; [a.pop(x) for x, _ in a.range(start=k, reverse=True, limit=4)]",
+        f"{MAP_WRITES}; [a.pop(x) for x, _ in a.range(start=k, reverse=True, limit=4)]; {RANGES}",
     ),
     "set": (set[str], set(), SET_READS, SET_WRITES),
     "deque": (deque[Any], deque(), DEQUE_READS, DEQUE_WRITES),
