@@ -55,6 +55,9 @@ def test_range_selects_what_comparisons_select(kind: str) -> None:
             bounds: Any = {"start": start, "stop": stop, "prefix": prefix}
             assert list(table.range(**bounds)) == expected
             assert list(table.range(**bounds, reverse=True, limit=2)) == expected[::-1][:2]
+            rest = table.copy()
+            assert rest.delete_range(**bounds, limit=2) == len(expected[:2])
+            assert [*rest] == [key for key in keys if (key, 0) not in expected[:2]]
             after = keys[len(keys) // 2]
             assert [*table.range(**bounds, after=after)] == [it for it in expected if it[0] > after]
             earlier = [it for it in reversed(expected) if it[0] < after]

@@ -122,6 +122,8 @@ _ENTRY_BYTES: Final = 16 << 20
 _MAX_FAILURE_BYTES: Final = 3900
 #: The room that a slice leaves in its entry for its timer and its cursor.
 _SWEEP_BYTES: Final = 4 << 20
+#: The decoded values of fewer deleted rows are not worth emptying the caches.
+_MIN_DELETIONS_PER_CLEAR: Final = 2000
 
 
 class Evaluated(NamedTuple):
@@ -160,6 +162,7 @@ class Runner:
         #: From the next reset on, the pool for the rows, and the bytes for their decoded values.
         self.next_pool: PagePool | None = None
         self.decoded_limit: int | None = None
+        self._deletions_per_clear: int = _MIN_DELETIONS_PER_CLEAR
         self.history: Final = EventHistory(max_bytes=MAX_HISTORY_BYTES)
         self.current: Final = _Current()
         self.settings: Final = SettingsGuard(machine, definition.stored_names, definition.local)
@@ -615,8 +618,22 @@ class Runner:
             self._plain.clear()
         with self._changing:
             self.rows.apply(effects.changes)
+        if self.rows.deletions > self._deletions_per_clear:
+            self._clear_caches()
         for key, value in effects.events:
             self.history.append(key, value)
+
+    def _clear_caches(self) -> None:
+        """Free the decoded values of deleted rows, which would otherwise fill the caches to their limit.
+
+        The caches cannot tell those from the others. So they are emptied each time that half as many rows
+        as the state has were deleted, which costs at most two more reads of a row for each deletion.
+        """
+        for workspace in self._workspace, self._in_force:
+            workspace.codec.clear_cache()
+        count = sum(each.count for each in self.rows.collections.values())
+        self._deletions_per_clear = max(count // 2, _MIN_DELETIONS_PER_CLEAR)
+        self.rows.deletions = 0
 
     def execute(self, command: Any, context: ApplyContext) -> Any:
         """Run and apply a command without a log. Return its result, or raise its exception."""

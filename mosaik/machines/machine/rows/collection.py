@@ -3,7 +3,8 @@
 Theory of operation
 -------------------
 A row has a *place*, a key and a value. Rows are sorted by place, and kept in leaves of a few hundred. A leaf
-has one list per column, so scans and snapshots handle a whole leaf in one call.
+has one list per column, so scans and snapshots handle a whole leaf in one call. A deletion leaves
+nothing behind: an empty leaf is removed, and a sparse one is joined with a neighbour that has room.
 
 A fork shares all leaves, and each side copies a leaf before it first writes to it. A shared leaf thus never
 changes, and the two sides may be used by different threads.
@@ -33,6 +34,10 @@ Row = tuple[Cell, Cell]
 Columns = tuple[list[Any], list[Any], list[Any]]
 
 _LEAF_ROWS: Final = 256
+#: A leaf is sparse below this fraction of its capacity.
+SPARSE: Final = 1 / 3
+#: The fraction that two leaves may fill when they are joined. A fuller one would soon be split again.
+JOINED: Final = 3 / 4
 #: A prime, because integer keys are their own hashes and often have a common factor.
 _SHARDS: Final = 1021
 _NO_SHARD: Final[dict[Cell, Any]] = {}
@@ -169,9 +174,9 @@ class Collection:
                     (places[::-1], keys[::-1], values[::-1]) if reverse else (places, keys, values)
                 )
 
-    def after(self, place: Any) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield the place, key and value of each row after a place, or of all for None; see `scan`."""
-        low = None if place is None else place + (1 if type(place) is int else b"\0")
+    def after(self, place: Any, start: Any = None) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield the place, key and value of each row after a place, or for None from `start`; see `scan`."""
+        low = start if place is None else place + (1 if type(place) is int else b"\0")
         for columns in self.scan(low):
             yield from zip(*columns, strict=True)
 
@@ -265,7 +270,26 @@ class Collection:
             self._unindex(old[0], place)
         if self._bounds and not leaf.places:
             del self._leaves[number], self._bounds[max(number - 1, 0)]
+        elif self._bounds and len(leaf.places) < SPARSE * _LEAF_ROWS:
+            self._join_sparse(number)
         return old
+
+    def _join_sparse(self, number: int) -> None:
+        for first in self._pairs_with(number):
+            one, other = self._leaves[first : first + 2]
+            if len(one.places) + len(other.places) <= JOINED * _LEAF_ROWS:
+                columns = (
+                    one.places + other.places,
+                    one.keys + other.keys,
+                    one.values + other.values,
+                )
+                self._leaves[first : first + 2] = [_Leaf(self._owner, *columns)]
+                del self._bounds[first]
+                return
+
+    def _pairs_with(self, number: int) -> range:
+        """Return the number of the first leaf in each pair of neighbours that a leaf belongs to."""
+        return range(max(number - 1, 0), min(number + 1, len(self._bounds)))
 
     def extend(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
         """Append sorted rows that follow all others."""

@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from mosaik.machines.machine.rows.collection import Cell, Collection, Columns, Row
+from mosaik.machines.machine.rows.collection import JOINED, SPARSE, Cell, Collection, Columns, Row
 from mosaik.machines.machine.rows.pool import Page, PagePool
 
 #: With the overhead of encryption, a page of this size still fits into one block of the file.
@@ -155,10 +155,31 @@ class PagedCollection(Collection):
                     page = self.pages[number]
                     page.size = max(page.size - _size_of(place, *old), 0)
                     self._pool.charge(page)
+                    if page.size < SPARSE * _PAGE_BYTES:
+                        self._join_small(number)
         return old
 
     def _split(self, number: int, at: int) -> None:
         """Leave that to `put`, which also knows the bytes."""
+
+    def _join_sparse(self, number: int) -> None:
+        """Leave that to `delete`, which also knows the bytes."""
+
+    def _join_small(self, number: int) -> None:
+        """Join a page with a neighbour. However few rows it has, it takes a whole block of the file."""
+        for first in self._pairs_with(number):
+            one, other = self.pages[first : first + 2]
+            for page in one, other:
+                if not page.size:  # A page of a checkpoint has none before it is read.
+                    self._pool.load(page)
+            if (size := one.size + other.size) > JOINED * _PAGE_BYTES:
+                continue
+            left, right = self._pool.peek(one), self._pool.peek(other)
+            if len(left[0]) + len(right[0]) <= _PAGE_ROWS:
+                columns = left[0] + right[0], left[1] + right[1], left[2] + right[2]
+                del self.pages[first + 1], self._bounds[first]
+                self._replace(first, [self._new_page(columns, size)])
+                return
 
     def _append_leaves(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
         self.key_length += sum(map(length_hint, keys))

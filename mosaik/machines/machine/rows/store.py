@@ -53,10 +53,15 @@ _decode_columns: Final = msgspec.msgpack.Decoder(Columns).decode
 
 
 class Rows:
-    """The encoded attributes of a machine by name: a head for each, and a `Collection` for a container."""
+    """The encoded attributes of a machine by name: a head for each, and a `Collection` for a container.
+
+    Attributes:
+        deletions: Counts the rows that `apply` has deleted from this object. Its owner may reset it.
+    """
 
     def __init__(self, pool: PagePool | None = None) -> None:
         self.pool: Final = pool
+        self.deletions = 0
         self.heads: Final[dict[str, tuple[int, Cell]]] = {}
         self.collections: Final[dict[str, Collection]] = {}
 
@@ -86,6 +91,7 @@ class Rows:
                 self.collections[name].put(place, key, value)
             elif operation == DELETE:
                 self.collections[change[1]].delete(change[2])
+                self.deletions += 1
             elif operation == DEFINE:
                 self._define(change[1], change[2], change[3])
             elif operation == DROP:

@@ -35,7 +35,6 @@ from mosaik.machines.machine.sweeps.store import (
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import preview
-from mosaik.state_machine.values.keys import END
 
 #: A slice takes about this long, and the next one starts a period after it. The rest is left to others.
 SLICE_SECONDS: Final = 0.015
@@ -141,13 +140,9 @@ class Slice:
 
     def _table_rows(self, transaction: Transaction) -> Iterator[tuple[Any, Cell, Cell]]:
         """Search each row anew, because the method may add and remove some."""
-        while True:
-            low = self.sweep.start if self._cursor is None else self._cursor + END
-            rows = transaction.elements(self.sweep.source).rows
-            if (columns := next(rows.scan(low), None)) is None:
-                return
-            places, keys, cells = columns
-            yield places[0], keys[0], cells[0]
+        name, start = self.sweep.source, self.sweep.start or None
+        while row := next(transaction.elements(name).rows.after(self._cursor, start), None):
+            yield row
 
     def _copy_keys(self, source: Elements, rows: Rows) -> None:
         """Do the first slice over a dict. A row may change its place there, but it keeps that in the copy."""

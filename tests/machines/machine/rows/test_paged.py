@@ -157,3 +157,15 @@ def test_threads_that_evict_the_pages_of_each_other_lose_no_write(pool: PagePool
 
     with ThreadPoolExecutor(3) as threads:
         assert all(threads.map(work, range(3), [(model.fork(), rows.fork()) for _ in range(3)]))
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_rows_that_outlive_their_neighbours_share_leaves(pool: PagePool, step: int) -> None:
+    places = range(3000)
+    for rows, most in (Rows(), 2), (Rows(pool), 15):
+        rows.apply([(DEFINE, "s", SORTED, None), *((PUT, "s", it, None, it) for it in places)])
+        before = rows.fork()
+        rows.apply((DELETE, "s", it) for it in places[::step] if it % 50)
+        assert [it for it, _, _ in rows.collections["s"].after(None)] == [*places[::50]]
+        assert len([*rows.collections["s"].scan()]) <= most
+        assert [it for it, _, _ in before.collections["s"].after(None)] == [*places]
