@@ -202,6 +202,18 @@ async def test_leader_does_not_move_to_unfit_node(misplaced: Pair, change: dict[
 
 
 @pytest.mark.slow
+async def test_leader_moves_to_node_that_is_near_a_limit(misplaced: Pair) -> None:
+    """Each node of a thousand groups is near the limit for groups, and their leaders must still spread."""
+    leader, target = misplaced
+    statuses = target._running.mesh.statuses
+    describe = statuses.describe
+    assert describe is not None
+    statuses.describe = lambda: replace(describe(), problems=("limit_nearly_reached",))
+    await run_rounds(LeaderMover(list), leader)
+    await until(lambda: target.is_leader)
+
+
+@pytest.mark.slow
 async def test_delay_restarts_with_new_bond_and_doubles_with_each_move(misplaced: Pair) -> None:
     leader, target = misplaced
     mover, running = LeaderMover(list), leader._running
