@@ -32,13 +32,9 @@ class Isolation:
 
     def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Call a function in a fresh copy of the context. Safe in any thread."""
-        return self.new_context().run(function, *arguments)
-
-    def new_context(self) -> contextvars.Context:
-        """Return such a copy, for a call that is made in several steps."""
         context = self._variables.copy()
         context.run(decimal.setcontext, self._decimal.copy())
-        return context
+        return context.run(function, *arguments)
 
 
 def _ignored_settings(machine: type) -> str:

@@ -16,7 +16,7 @@ lone command does, and the next call starts another. A call that does not succee
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextvars import Context
+from contextvars import Context, copy_context
 from typing import Any, Final
 
 from mosaik._util.read_ahead import read_ahead
@@ -80,7 +80,7 @@ class PackRun:
     def _admitted(self, calls: Iterable[bytes]) -> Iterator[_Admitted]:
         """Decode the calls before the first that is refused. That does not depend on the rows."""
         for call in calls:
-            variables = self._isolation.new_context()
+            variables = self._isolation.run(copy_context)
             try:
                 command = variables.run(self._admit, call)
             except KeyboardInterrupt:
