@@ -8,6 +8,7 @@ import copy
 import struct
 from collections.abc import Callable
 from dataclasses import fields, is_dataclass
+from functools import lru_cache, partial
 from typing import Any, Final, get_origin
 
 import msgspec
@@ -16,12 +17,15 @@ from msgspec import Raw, inspect
 from mosaik.encoding.records import DICTS, is_attrs_class, is_model
 from mosaik.encoding.type_info import type_info, walk
 
+_Encode = Callable[[Any], bytes]
+_Adapt = Callable[[Any], Any] | None
+
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 #: The size of a map's header by its first byte.
 MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 _ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 #: Scalar types, which have only one encoding.
-_PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
+_PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes, msgspec.UnsetType))
 _UNORDERED: Final = (
     inspect.AnyType,
     inspect.CustomType,
@@ -59,14 +63,12 @@ def with_all_fields(value: Any) -> Any:
     if not is_dataclass(value):
         return value
     result = copy.copy(value)
-    for name in _fields(value):
+    for name in _fields(type(value)):
         object.__setattr__(result, name, getattr(value, name))
     return result
 
 
-def encode_canonical(
-    value: Any, encode: Callable[[Any], bytes], adapt: Callable[[Any], Any] | None = None
-) -> bytes:
+def encode_canonical(value: Any, encode: _Encode, adapt: _Adapt = None) -> bytes:
     """Encode a value with its sets and dicts sorted. `encode` may write them in any order.
 
     `adapt` returns what to encode for a part that is no plain scalar.
@@ -74,57 +76,90 @@ def encode_canonical(
     return encode(_sorted_copy(value, encode, adapt))
 
 
-def _sorted_copy(
-    value: Any, encode: Callable[[Any], bytes], adapt: Callable[[Any], Any] | None
-) -> Any:
-    """Return a copy of `value` in which each set and dict is replaced by its sorted encoding."""
+def _sorted_copy(value: Any, encode: _Encode, adapt: _Adapt) -> Any:
+    """Return `value`, or a copy of it, with each set and dict replaced by its sorted encoding."""
     if type(value) in _PLAIN:
         return value
     if adapt is not None:
         value = adapt(value)
-    items: Any = value
-    if isinstance(value, set | frozenset):
-        each = sorted(encode_canonical(item, encode, adapt) for item in items)
-        return Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
-    if isinstance(value, DICTS):
-        pairs = sorted(
-            (encode_canonical(key, encode, adapt), encode_canonical(of, encode, adapt))
-            for key, of in items.items()
-        )
-        return Raw(container_header(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs)))
-    if isinstance(value, list | tuple):
-        if _PLAIN.issuperset(map(type, items)):
-            return items
-        return [_sorted_copy(item, encode, adapt) for item in items]
-    if is_model(value.__class__):  # in a part of type `Any`
-        return _sorted_copy(dict(value), encode, adapt)
-    if is_attrs_class(value.__class__):  # msgspec would drop its private fields
-        held = {each.name: getattr(value, each.name) for each in value.__attrs_attrs__}
-        return {
-            name: _sorted_copy(it, encode, adapt)
-            for name, it in held.items()
-            if it is not msgspec.UNSET
-        }
-    names = _fields(value)
-    if not names:
-        return value
-    # Encode a copy of the instance, because only its class knows which fields are renamed or
-    # omitted.
-    result = copy.copy(value)
-    put = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+    sort = _sorter_of(value.__class__)
+    return value if sort is None else sort(value, encode, adapt)
+
+
+@lru_cache(maxsize=1024)
+def _sorter_of(cls: Any) -> Callable[[Any, _Encode, _Adapt], Any] | None:
+    """Return what does `_sorted_copy` for the instances of a class, or None if they have no parts."""
+    if issubclass(cls, set | frozenset):
+        return _sorted_set
+    if issubclass(cls, DICTS):
+        return _sorted_dict
+    if issubclass(cls, list | tuple):
+        return _sorted_array
+    if is_model(cls):  # in a part of type `Any`
+        return lambda value, encode, adapt: _sorted_copy(dict(value), encode, adapt)
+    if is_attrs_class(cls):
+        return _sorted_attrs
+    names = _fields(cls)
+    return partial(_sorted_record, names) if names else None
+
+
+def _sorted_set(items: Any, encode: _Encode, adapt: _Adapt) -> Raw:
+    each = sorted(map(encode, _sorted_array(list(items), encode, adapt)))
+    return Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
+
+
+def _sorted_dict(items: Any, encode: _Encode, adapt: _Adapt) -> Raw:
+    # No encoded key is the start of another, so these sort as pairs would.
+    pairs = [
+        encode(key if type(key) in _PLAIN else _sorted_copy(key, encode, adapt))
+        + encode(of if type(of) in _PLAIN else _sorted_copy(of, encode, adapt))
+        for key, of in items.items()
+    ]
+    pairs.sort()
+    return Raw(container_header(0x80, 0xDE, len(pairs)) + b"".join(pairs))
+
+
+def _sorted_array(items: Any, encode: _Encode, adapt: _Adapt) -> Any:
+    if _PLAIN.issuperset(map(type, items)):
+        return items
+    return [_sorted_copy(item, encode, adapt) for item in items]
+
+
+def _sorted_attrs(value: Any, encode: _Encode, adapt: _Adapt) -> dict[str, Any]:
+    """Return the fields as a dict, because msgspec would drop the private ones."""
+    held = {each.name: getattr(value, each.name) for each in value.__attrs_attrs__}
+    return {
+        name: _sorted_copy(it, encode, adapt)
+        for name, it in held.items()
+        if it is not msgspec.UNSET
+    }
+
+
+def _sorted_record(
+    names: tuple[str, ...],
+    value: Any,
+    encode: _Encode,
+    adapt: _Adapt,
+) -> Any:
+    result = value
     for name in names:
         before = getattr(value, name)
-        after = _sorted_copy(before, encode, adapt)
-        if after is not before:
-            put(result, name, after)
+        if type(before) in _PLAIN or (after := _sorted_copy(before, encode, adapt)) is before:
+            continue
+        # Encode a copy of the instance, because only its class knows which fields are renamed or
+        # omitted.
+        if result is value:
+            result = copy.copy(value)
+        is_struct = isinstance(value, msgspec.Struct)
+        (msgspec.structs.force_setattr if is_struct else object.__setattr__)(result, name, after)
     return result
 
 
-def _fields(value: Any) -> tuple[str, ...]:
-    if isinstance(value, msgspec.Struct):
-        return value.__struct_fields__
-    if is_dataclass(value):
-        return tuple(field.name for field in fields(value))  # excludes class variables
+def _fields(cls: Any) -> tuple[str, ...]:
+    if issubclass(cls, msgspec.Struct):
+        return cls.__struct_fields__
+    if is_dataclass(cls):
+        return tuple(field.name for field in fields(cls))  # excludes class variables
     return ()
 
 

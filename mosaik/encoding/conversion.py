@@ -9,7 +9,8 @@ Likewise, a scalar with a `TextForm` travels as its text, a tuple in a `Sequence
 `Counter` or `OrderedDict` as a list or a dict.
 
 A converter is a tree of closures that is built once per type. It visits only the parts that lead to
-something to convert, never changes its input, and shares all other parts with it.
+something to convert, never changes its input, and shares all other parts with it. A large call runs a
+record's closure many thousands of times, so all that depends only on the class is computed outside of it.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections.abc import Callable
 from datetime import datetime
 from enum import Enum
 from functools import partial
+from itertools import filterfalse
 from typing import Any, Final
 
 import msgspec
@@ -31,14 +33,15 @@ from mosaik.encoding.clocks import write_clock
 from mosaik.encoding.records import (
     DICTS,
     FROZEN_DICTS,
-    build_model,
-    build_object,
     construct_record,
     fields_of,
     is_default,
     is_model,
     is_object_class,
     is_record,
+    model_builder,
+    object_builder,
+    values_getter,
 )
 from mosaik.encoding.text_form import ClockWriter, DatetimeForm, TextForm
 from mosaik.encoding.type_info import (
@@ -334,19 +337,23 @@ def _object_to_wire(
         tag_field=getattr(part, "tag_field", None),
         rename={EXTRA_FIELDS: EXTRA_KEY},
         eq=False,
+        gc=False,
     )
+    values_of = values_getter(names)
+    tracked = [name for name in declared if name not in added] if with_unset else []
+    are_all_in = frozenset(tracked).issubset
 
     def convert(value: Any) -> Any:
-        result = struct(*[getattr(value, name) for name in names])
-        for name, default in added.items():
-            if is_default(getattr(result, name), default):
-                setattr(result, name, UNSET)
-        for name, each in inner.items():
-            setattr(result, name, each(getattr(result, name)))
-        if with_unset:
-            given = value.__pydantic_fields_set__
-            if unset := [name for name in declared if name not in given and name not in added]:
-                setattr(result, UNSET_FIELDS, tuple(unset))
+        result = struct(*values_of(value))
+        if added:
+            for name, default in added.items():
+                if is_default(getattr(result, name), default):
+                    setattr(result, name, UNSET)
+        if inner:
+            for name, each in inner.items():
+                setattr(result, name, each(getattr(result, name)))
+        if tracked and not are_all_in(given := value.__pydantic_fields_set__):
+            setattr(result, UNSET_FIELDS, tuple(filterfalse(given.__contains__, tracked)))
         return result
 
     return convert
@@ -360,6 +367,8 @@ class _FromWire(_Converter):
     def of(self, part: inspect.Type) -> Convert:
         if isinstance(form := text_form_of(part), DatetimeForm):
             return partial(form.read_any, is_input=self._is_input)
+        if isinstance(part, Record) and has_stand_in(part):
+            return self._once(part)  # The decoder gives no other class here.
         return super().of(part)
 
     def _input_class(self, part: Record) -> Any:
@@ -381,37 +390,65 @@ class _FromWire(_Converter):
 
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         cls = class_of(part)
-        optional = [field for field in fields_of(cls) if field.has_default]
-        model, is_object = is_model(cls), is_object_class(cls)
-        has_extra = allows_extra(cls)
-        uses_values = has_enum_values(part.cls)
+        if is_model(cls):
+            return _model_from_wire(part, inner)
+        defaults = _defaults_of(cls)
+        build = object_builder(cls) if is_object_class(cls) else partial(_call_with_given, cls)
 
         def convert(stand_in: Any) -> Any:
             values = asdict(stand_in)
             for name, each in inner.items():
-                values[name] = each(values[name])
-            missing = [field for field in optional if values[field.name] is UNSET]
-            for field in missing:
-                values[field.name] = field.fixed_default()
-            if model:
-                unset = [*(values.pop(UNSET_FIELDS) or ()), *(field.name for field in missing)]
-                extra = dict[str, Any](values.pop(EXTRA_FIELDS) or ()) if has_extra else None
-                if uses_values:
-                    _use_enum_values(cls, values, unset)
-                return build_model(cls, values, values.keys() - unset, extra)
-            if is_object:
-                return build_object(cls, values)
-            return cls(**{name: value for name, value in values.items() if value is not UNSET})
+                if (value := values[name]) is not UNSET:
+                    values[name] = each(value)
+            for name in defaults:
+                if values[name] is UNSET:
+                    values[name] = defaults[name]()
+            return build(values)
 
         return convert
 
 
-def _use_enum_values(cls: Any, values: dict[str, Any], unset: list[str]) -> None:
+def _defaults_of(cls: Any) -> dict[str, Callable[[], Any]]:
+    return {field.name: field.fixed_default for field in fields_of(cls) if field.has_default}
+
+
+def _call_with_given(cls: Any, values: dict[str, Any]) -> Any:
+    return cls(**{name: value for name, value in values.items() if value is not UNSET})
+
+
+def _model_from_wire(part: Record, inner: dict[str, Convert]) -> Convert:
+    cls = class_of(part)
+    names = {field.name for field in fields_of(cls)}
+    defaults, build = _defaults_of(cls), model_builder(cls)
+    has_extra, uses_values = allows_extra(cls), has_enum_values(part.cls)
+
+    def convert(stand_in: Any) -> Any:
+        values = asdict(stand_in)
+        if inner:
+            for name, each in inner.items():
+                if (value := values[name]) is not UNSET:
+                    values[name] = each(value)
+        unset = values.pop(UNSET_FIELDS)
+        given = names.copy() if unset is UNSET else names.difference(unset)
+        if defaults:
+            for name in defaults:
+                if values[name] is UNSET:
+                    values[name] = defaults[name]()
+                    given.discard(name)
+        extra = dict(values.pop(EXTRA_FIELDS) or ()) if has_extra else None
+        if uses_values:
+            _use_enum_values(cls, values, given)
+        return build(values, given, extra)
+
+    return convert
+
+
+def _use_enum_values(cls: Any, values: dict[str, Any], given: set[str]) -> None:
     for name, info in cls.model_fields.items():
         # Pydantic leaves a default as it was written, unless it validates defaults.
         is_validated = info.validate_default or cls.model_config.get("validate_default")
         plain = enum_values(values[name])
-        if name not in unset or is_validated or is_default(plain, info.default):
+        if name in given or is_validated or is_default(plain, info.default):
             values[name] = plain
 
 

@@ -12,11 +12,12 @@ import dataclasses
 import sys
 import typing
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, time
 from enum import Enum
 from functools import lru_cache, partial
+from operator import attrgetter
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
 import msgspec
@@ -26,6 +27,13 @@ from mosaik.errors import ConfigError
 
 _OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
+#: The slots of a Pydantic model.
+_MODEL_STATE: Final = (
+    "__dict__",
+    "__pydantic_fields_set__",
+    "__pydantic_extra__",
+    "__pydantic_private__",
+)
 #: The version that retires whatever has no such mark.
 NEVER: Final = sys.maxsize
 #: The version of `Retired()`. No machine reaches it, so the recorded schema alone says when it has happened.
@@ -343,37 +351,68 @@ def private_fields_of(cls: Any) -> tuple[RecordField, ...]:
     return tuple(fields)
 
 
-def build_model(
-    cls: Any, values: dict[str, Any], fields_set: set[str], extra: dict[str, Any] | None = None
-) -> Any:
-    """Create a Pydantic model from all its fields, as `pickle` does. No validator runs."""
-    if extra and not extra.keys().isdisjoint(values):
-        raise ValueError(f"an extra field of {cls.__name__} has the name of a declared one")
-    model = cls.__new__(cls)
-    model.__setstate__(
-        {
-            "__dict__": values,
-            "__pydantic_fields_set__": fields_set.union(extra) if extra else fields_set,
-            "__pydantic_extra__": extra,
-            "__pydantic_private__": None,
-        }
-    )
-    if extra is not None:
-        # If the class declares this attribute, it is in the dict that was just replaced.
-        object.__setattr__(model, "__pydantic_extra__", extra)
-    return model
+def model_builder(cls: Any) -> Callable[[dict[str, Any], set[str], dict[str, Any] | None], Any]:
+    """Return a function that creates a Pydantic model as `pickle` does. No validator runs.
+
+    It takes all the fields, the names of those that are set, and the extra fields or None.
+    """
+    new = cls.__new__
+    # Pydantic's own method only fills four slots, and filling them here takes half the time.
+    has_own_state = cls.__setstate__.__qualname__ != "BaseModel.__setstate__"
+    base = sys.modules["pydantic.main"].BaseModel
+    set_values, set_names, set_extra, set_private = (vars(base)[it].__set__ for it in _MODEL_STATE)
+
+    def build(values: dict[str, Any], fields_set: set[str], extra: dict[str, Any] | None) -> Any:
+        if extra:
+            if not extra.keys().isdisjoint(values):
+                raise ValueError(f"an extra field of {cls.__name__} has the name of a declared one")
+            fields_set = fields_set.union(extra)
+        model = new(cls)
+        if has_own_state:
+            state = (values, fields_set, extra, None)
+            model.__setstate__(dict(zip(_MODEL_STATE, state, strict=True)))
+        else:
+            set_values(model, values)
+            set_names(model, fields_set)
+            set_extra(model, extra)
+            set_private(model, None)
+        if extra is not None:
+            # If the class declares this attribute, its place is in the dict and not in the slot.
+            object.__setattr__(model, "__pydantic_extra__", extra)
+        return model
+
+    return build
 
 
-def build_object(cls: Any, values: dict[str, Any]) -> Any:
-    """Create a dataclass or attrs instance from all its fields. Only its post-init hook runs."""
-    instance = object.__new__(cls)
-    for name, value in values.items():
-        object.__setattr__(instance, name, value)
-    if caches_hash(cls):
-        object.__setattr__(instance, CACHED_HASH, None)
-    if (hook := post_init_of(cls)) is not None:
-        hook(instance)
-    return instance
+def object_builder(cls: Any) -> Callable[[dict[str, Any]], Any]:
+    """Return a function that creates a dataclass or attrs instance from all its fields.
+
+    Only the post-init hook runs.
+    """
+    new, put = object.__new__, object.__setattr__
+    has_cached_hash, hook = caches_hash(cls), post_init_of(cls)
+
+    def build(values: dict[str, Any]) -> Any:
+        instance = new(cls)
+        for name, value in values.items():
+            put(instance, name, value)
+        if has_cached_hash:
+            put(instance, CACHED_HASH, None)
+        if hook is not None:
+            hook(instance)
+        return instance
+
+    return build
+
+
+def values_getter(names: Sequence[str]) -> Callable[[Any], Sequence[Any]]:
+    """Return a function that reads these attributes of an object."""
+    if len(names) > 1:
+        return attrgetter(*names)
+    if names:
+        name = names[0]
+        return lambda value: (getattr(value, name),)
+    return lambda _: ()
 
 
 def construct_record(cls: Any, values: dict[str, Any]) -> Any:

@@ -350,6 +350,7 @@ class _Translator:
             },
             kw_only=True,
             eq=False,  # hashed by identity, so that it can be a key or an item of a set
+            gc=False,  # A decoded value has no cycles.
             forbid_unknown_fields=True,
             **_layout(cls, tagged=tagged),
         )
