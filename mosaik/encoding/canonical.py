@@ -104,7 +104,8 @@ def _sorter_of(cls: Any) -> Callable[[Any, _Encode, _Adapt], Any] | None:
 
 
 def _sorted_set(items: Any, encode: _Encode, adapt: _Adapt) -> Raw:
-    each = sorted(map(encode, _sorted_array(list(items), encode, adapt)))
+    each = [encode(it if type(it) in _PLAIN else _sorted_copy(it, encode, adapt)) for it in items]
+    each.sort()
     return Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
 
 

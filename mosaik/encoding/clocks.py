@@ -139,28 +139,31 @@ def read_clock(text: str, of: Any, *, is_input: bool = False) -> Any:
     """
     if (parts := _TEXT.fullmatch(text)) is None:
         raise ValueError("a time may be followed only by its zone, as in [Europe/Berlin]")
-    value = msgspec.convert(parts["plain"], of)
-    if find_long_fraction(parts["plain"].encode()):
+    plain = parts["plain"]
+    value = msgspec.convert(plain, of)
+    if "." in plain and find_long_fraction(plain.encode()):
         raise ValueError("the fraction of a time may have up to nine digits; round it")
-    if parts["plain"] == text:
+    if plain == text:
         return value
     try:
         value = _with_suffix(value, parts, is_input=is_input)
     except OverflowError:
         raise ValueError("the time is not within the years 1 to 9999 in its zone") from None
     # A zone makes a naive `datetime` aware, which a constraint may forbid.
-    return msgspec.convert(value, of) if isinstance(value, datetime) else value
+    is_constrained = of is not datetime and isinstance(value, datetime)
+    return msgspec.convert(value, of) if is_constrained else value
 
 
 def _with_suffix(value: Any, parts: re.Match[str], *, is_input: bool) -> Any:
     """Apply the zone and the tags of a text to the value of its first part."""
-    key, name, fold = parts["key"], parts["name"], int(bool(parts["fold"]))
+    plain, key, exact_offset, name, fold_tag = parts.groups()
+    fold = 1 if fold_tag else 0
     is_datetime = isinstance(value, datetime)
-    if parts["offset"]:
+    if exact_offset:
         if not is_datetime or value.tzinfo is None:
             raise ValueError("only a datetime with an offset can have the tag _offset")
-        value = value.astimezone(timezone(_read_offset(parts["offset"])))
-    elif key is not None and is_datetime and parts["plain"].endswith(("Z", "z")):
+        value = value.astimezone(timezone(_read_offset(exact_offset)))
+    elif key is not None and is_datetime and plain.endswith(("Z", "z")):
         value = value.astimezone(_known_zone(key))  # "Z" gives the instant, but no local offset.
     offset = value.utcoffset()
     if name:
@@ -178,9 +181,7 @@ def _with_suffix(value: Any, parts: re.Match[str], *, is_input: bool) -> Any:
         if offset is None or local.utcoffset() == offset:
             return local
     if is_input:
-        raise ValueError(
-            f"{key} has another offset at {parts['plain']}; correct the offset or omit it"
-        )
+        raise ValueError(f"{key} has another offset at {plain}; correct the offset or omit it")
     return value.astimezone(zone) if is_datetime else value.replace(tzinfo=zone, fold=fold)
 
 

@@ -6,14 +6,11 @@ nodes that know the field.
 """
 
 import re
-import reprlib
-import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import cached_property, lru_cache
 from itertools import cycle
-from operator import eq
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -25,7 +22,6 @@ from mosaik.encoding.canonical import (
     encode_canonical,
     has_fixed_order,
     may_lack_fields,
-    split_encoded,
     with_all_fields,
 )
 from mosaik.encoding.clocks import (
@@ -43,7 +39,6 @@ from mosaik.encoding.round_trip import describe_loss, equal, hides_changes
 from mosaik.encoding.stored_names import check_stored_names
 from mosaik.encoding.type_info import (
     Record,
-    added_fields,
     cached_by_type,
     children_of,
     class_of,
@@ -54,6 +49,7 @@ from mosaik.encoding.type_info import (
     type_info,
     walk,
 )
+from mosaik.encoding.unknown_fields import UnknownFields
 from mosaik.encoding.wire_type import (
     EXTRA_KEY,
     allows_extra,
@@ -65,95 +61,8 @@ from mosaik.errors import CodecError, FrameTooLarge
 
 T = TypeVar("T")
 
-_decode_any: Final = msgspec.msgpack.Decoder().decode
 _ANY: Final = inspect.AnyType()
 _find_timestamp: Final = re.compile(rb"[\xd6\xd7\x0c]\xff").search
-
-
-def _drops_fields(part: inspect.Type) -> bool:
-    if isinstance(part, inspect.StructType):
-        return not part.forbid_unknown_fields
-    return isinstance(part, inspect.DataclassType | inspect.TypedDictType)
-
-
-class UnknownField(ValueError):
-    """An encoded value has a field that its type lacks."""
-
-
-class UnknownFields:
-    """The search for unknown fields in the values of one type.
-
-    Fields with a `Since` after ``version`` count as unknown. `are_possible` is False if the decoder itself
-    refuses every unknown field. `closed` has the classes in a union for which it does so.
-    """
-
-    def __init__(self, root: inspect.Type, version: int = sys.maxsize) -> None:
-        self._root = root
-        self._version = version
-        self._fields: dict[int, list[inspect.Field]] = {}
-        self._relevant = parts_leading_to(root, self._may_have_unknown)
-        self.are_possible = bool(self._relevant)
-        records = [it for it in members_of(root) if isinstance(it, Record)]
-        searched = {class_of(it) for it in records if id(it) in self._relevant}
-        self.closed = frozenset(map(class_of, records)) - searched
-
-    def _may_have_unknown(self, part: inspect.Type) -> bool:
-        has_later = isinstance(part, Record) and len(self._known(part)) < len(part.fields)
-        return has_later or _drops_fields(part)
-
-    def _known(self, part: Record) -> list[inspect.Field]:
-        if id(part) not in self._fields:
-            later = {name for name, it in added_fields(part).items() if it[0] > self._version}
-            self._fields[id(part)] = [field for field in part.fields if field.name not in later]
-        return self._fields[id(part)]
-
-    def check(self, encoded: bytes) -> None:
-        """Raise `UnknownField` if a value that msgspec has decoded without error has an unknown field."""
-        self._check(self._root, encoded, "$")
-
-    def _check(self, part: inspect.Type, encoded: Any, path: str) -> None:
-        if id(part) not in self._relevant:
-            return
-        is_map, items = split_encoded(encoded)
-        if items is None:
-            return
-        for member in members_of(part):
-            if isinstance(member, Record):
-                if is_positional(member) != is_map:
-                    (self._named if is_map else self._positional)(member, items, path)
-            elif is_map == isinstance(member, inspect.DictType | inspect.FrozenDictType):
-                # Repeating the types fits a list, a tuple, and the alternating keys and values of a map.
-                types = children_of(member)
-                for number, item in enumerate(items if types else ()):
-                    step = "..." if is_map else number
-                    self._check(types[number % len(types)], item, f"{path}[{step}]")
-
-    def _named(self, part: Record, items: list[Raw], path: str) -> None:
-        values = dict(zip(map(_decode_any, items[::2]), items[1::2], strict=True))
-        if isinstance(part, inspect.StructType) and part.tag is not None:
-            tag = values.pop(part.tag_field, None)  # optional, unless the struct is in a union
-            if tag is not None and _decode_any(tag) != part.tag:
-                return
-        for field in self._known(part):
-            if (value := values.pop(field.encode_name, None)) is not None:
-                self._check(field.type, value, f"{path}.{field.encode_name}")
-        for name in values:
-            raise UnknownField(
-                f"{part.cls.__name__} has no field {reprlib.repr(name)} - at `{path}`"
-            )
-
-    def _positional(self, part: Record, items: list[Raw], path: str) -> None:
-        if isinstance(part, inspect.StructType) and part.tag is not None:
-            if _decode_any(items[0]) != part.tag:
-                return
-            items = items[1:]
-        fields = self._known(part)
-        if len(items) > len(fields):
-            raise UnknownField(
-                f"{part.cls.__name__} has no field at position {len(fields)} - at `{path}`"
-            )
-        for field, item in zip(fields, items, strict=False):
-            self._check(field.type, item, f"{path}.{field.name}")
 
 
 def to_plain(value: Any) -> Any:
@@ -242,7 +151,7 @@ def _wire_json_decoder(wire: Any, *, construct: bool) -> Convert:
             encoded = msgspec.json.encode(_with_extra_nested(msgspec.json.decode(encoded), info))
         value = decoder.decode(encoded)
         if unknown.are_possible:
-            unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
+            unknown.search(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
         return convert(value) if convert else value
 
     return decode
@@ -437,7 +346,7 @@ class Codec(Generic[T]):
         if self._renamer is not None:
             self._encode = _chained(self._encode, self._renamer.to_stored)
             self._decode = _chained(self._renamer.to_code, self._decode)
-        search = UnknownFields(type_info(self.of)) if strict else None
+        search = UnknownFields(type_info(self.of), self._renamer) if strict else None
         self._unknown = search if search and search.are_possible else None
         self._later: dict[int, UnknownFields] = {}
         #: True if no value of the type holds a set or dict. Computed on first use.
@@ -465,7 +374,7 @@ class Codec(Generic[T]):
                 received = self._decode(encoded)
                 if type(received) is type(value) and value == received:
                     if self._unknown is not None:
-                        self._require_known_fields(received, encoded, self._unknown)
+                        self._unknown.check(received, encoded)
                     return encoded
         except Exception as error:  # noqa: BLE001 - the calls below describe the error
             reraise_interruption(error)
@@ -551,7 +460,7 @@ class Codec(Generic[T]):
                     if problem and self._encode(value) == each:
                         raise TypeError(problem)
                 if unknown is not None:  # whatever `decode` refuses must be refused here
-                    self._require_known_fields(received, each, unknown)
+                    unknown.check(received, each)
         except Exception as error:  # see `decode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
 
@@ -563,7 +472,7 @@ class Codec(Generic[T]):
         try:
             value = self._decode(encoded)
             if self._unknown is not None:
-                self._require_known_fields(value, bytes(encoded), self._unknown)
+                self._unknown.check(value, encoded)
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return value
@@ -574,12 +483,8 @@ class Codec(Generic[T]):
             raise FrameTooLarge(f"an encoded value exceeds the limit of {self.limit} bytes")
         try:
             values = list(map(self._decode, encoded))
-            unknown = self._unknown
-            if unknown is None or unknown.closed.issuperset(map(type, values)):
-                return values
-            if not self._encode_to(values, encoded):
-                for value, each in zip(values, encoded, strict=True):
-                    self._require_known_fields(value, each, unknown)
+            if self._unknown is not None:
+                self._unknown.check_all(values, encoded)
         except Exception as error:  # see `decode`
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return values
@@ -590,32 +495,13 @@ class Codec(Generic[T]):
         It complements `required_version_of`, which cannot see a field that was decoded to its default.
         """
         if version not in self._later:
-            self._later[version] = UnknownFields(type_info(self.of), version)
+            self._later[version] = UnknownFields(type_info(self.of), self._renamer, version)
         try:
             if self._later[version].are_possible:
-                self._require_known_fields(value, encoded, self._later[version])
+                self._later[version].check(value, encoded)
         except ValueError as error:
             return str(error)
         return ""
-
-    def _encode_to(self, values: Sequence[T], encoded: Sequence[bytes]) -> bool:
-        """Do the first test of `_require_known_fields` for many values, without a Python loop."""
-        try:
-            return all(map(eq, map(self._encode, values), encoded))
-        except Exception:  # noqa: BLE001 - as there
-            return False
-
-    def _require_known_fields(self, value: T, encoded: bytes, unknown: UnknownFields) -> None:
-        if type(value) in unknown.closed:
-            return
-        # A value that encodes to the same bytes has lost nothing. That is the usual case, and much
-        # faster to establish than a search.
-        try:
-            is_complete = self._encode(value) == encoded
-        except Exception:  # noqa: BLE001 - `__post_init__` may store anything in a field
-            is_complete = False
-        if not is_complete:
-            unknown.check(encoded if self._renamer is None else self._renamer.to_code(encoded))
 
 
 class PlainCodec(Codec[T]):

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from mosaik.encoding.codec import UnknownField
+from mosaik.encoding.unknown_fields import UnknownField
 from mosaik.encoding.wire_type import EXTRA_KEY
 from mosaik.errors import AdditionNotInForce, CodecError, VersionNotInForce
 from mosaik.machines.machine.declarations.definition import Definition
