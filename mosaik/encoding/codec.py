@@ -366,16 +366,23 @@ class Codec(Generic[T]):
             )
         return encoded
 
-    def encode_checked(self, value: T) -> bytes:
-        """Do `encode` and `validate` for one value, at a lower cost. It raises their errors."""
+    def encode_checked(self, value: T, admit: Callable[[bytes], None] | None = None) -> bytes:
+        """Do `encode` and `validate` for one value, at a lower cost. It raises their errors.
+
+        ``admit`` gets the encoded value before it is decoded, and may raise `FrameTooLarge`.
+        """
         try:
             encoded = self._encode(value)
+            if admit is not None and len(encoded) <= self.limit:
+                admit(encoded)
             if len(encoded) <= self.limit and self.trust_equality:
                 received = self._decode(encoded)
                 if type(received) is type(value) and value == received:
                     if self._unknown is not None:
                         self._unknown.check(received, encoded)
                     return encoded
+        except FrameTooLarge:
+            raise
         except Exception as error:  # noqa: BLE001 - the calls below describe the error
             reraise_interruption(error)
         encoded = self.encode(value)

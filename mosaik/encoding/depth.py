@@ -31,9 +31,9 @@ def _sizes() -> list[int]:
     return sizes
 
 
-_SIZES: Final = _sizes()
+TOKEN_SIZES: Final = _sizes()
 #: Long strings, bytes and extensions: the size of the length field, and the header bytes after it.
-_LONG_SCALARS: Final = {
+LONG_SCALARS: Final = {
     0xC4: (1, 0),
     0xC5: (2, 0),
     0xC6: (4, 0),
@@ -45,9 +45,9 @@ _LONG_SCALARS: Final = {
     0xC9: (4, 1),
 }
 #: Long containers: the size of the count field, and the number of values per item.
-_LONG_CONTAINERS: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
+LONG_CONTAINERS: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
 _NO_CONTAINER: Final = bytes(
-    first for first in range(256) if not 0x80 <= first <= 0x9F and first not in _LONG_CONTAINERS
+    first for first in range(256) if not 0x80 <= first <= 0x9F and first not in LONG_CONTAINERS
 )
 
 
@@ -74,18 +74,18 @@ def _scan(encoded: bytes, tokens: int) -> bool | None:
             return False
         left -= 1
         first = encoded[at]
-        size = _SIZES[first]
+        size = TOKEN_SIZES[first]
         if size:
             at += size
-        elif first in _LONG_SCALARS:
-            width, more = _LONG_SCALARS[first]
+        elif first in LONG_SCALARS:
+            width, more = LONG_SCALARS[first]
             at += 1 + width + more + int.from_bytes(encoded[at + 1 : at + 1 + width])
         else:
             outer.append(left)
             if len(outer) > MAX_NESTING:
                 return True
-            if first in _LONG_CONTAINERS:
-                width, each = _LONG_CONTAINERS[first]
+            if first in LONG_CONTAINERS:
+                width, each = LONG_CONTAINERS[first]
                 left = each * int.from_bytes(encoded[at + 1 : at + 1 + width])
                 at += 1 + width
             else:

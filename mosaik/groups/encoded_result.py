@@ -1,4 +1,4 @@
-"""The result of a `Machine`'s command on its way from the log to the caller."""
+"""The result of a `Machine`'s call on its way to the caller."""
 
 from typing import Any
 
@@ -8,6 +8,12 @@ from mosaik.errors import CodecError
 from mosaik.groups.results import result_unreadable
 from mosaik.state_machine.protocol.returned import ReturnedReader
 from mosaik.state_machine.values.result_codec import is_error
+
+
+class EncodedAnswer(msgspec.Struct, frozen=True, gc=False):
+    """The result of a `Machine`'s query, encoded for a client."""
+
+    encoded: bytes
 
 
 class EncodedResult(msgspec.Struct, frozen=True, gc=False):

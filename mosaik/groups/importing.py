@@ -57,7 +57,7 @@ from mosaik.errors import (
     VersionNotInForce,
     WrongKey,
 )
-from mosaik.schema.calls.pack import Pack, encode_pack
+from mosaik.schema.calls.pack import Pack
 
 #: The default seconds for which a row is retried. An import should outlast several elections.
 ROW_TIMEOUT: Final = 60.0
@@ -215,8 +215,8 @@ class Import:
         commands, payloads = zip(*current.rows, strict=True)
         pack = Pack([*payloads])
         try:
-            future = self._submit(pack, encode_pack(pack), self._timeout, commands)
-        except MosaikError:
+            future = self._submit(pack, self._encode(pack), self._timeout, commands)
+        except MosaikError:  # Its rows together may have too many values, for example.
             return 0
         try:
             await _wait_for([future])

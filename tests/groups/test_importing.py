@@ -157,7 +157,9 @@ async def test_pack_with_an_unknown_outcome_is_not_followed_by_its_rows() -> Non
         return future
 
     with pytest.raises(ImportStopped) as stop:
-        await Import(ImportTarget(bytes, submit, can_pack=True), 0, 1, None, None).run([0] * 20)
+        await Import(ImportTarget(lambda _: b"", submit, can_pack=True), 0, 1, None, None).run(
+            [0] * 20
+        )
     assert (sent, stop.value.skip, stop.value.in_doubt) == ([1] * 7 + [8], 7, [*range(8, 16)])
 
 

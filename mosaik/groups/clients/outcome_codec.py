@@ -10,7 +10,7 @@ from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
-from mosaik.groups.encoded_result import EncodedResult
+from mosaik.groups.encoded_result import EncodedAnswer, EncodedResult
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
@@ -64,7 +64,7 @@ class OutcomeCodec:
 
     def encode_result(self, result: Any, limit: int = MAX_PAYLOAD) -> bytes:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
-        is_encoded = type(result) is EncodedResult
+        is_encoded = type(result) is EncodedResult or type(result) is EncodedAnswer
         data = result.encoded if is_encoded else (self._plain or self._results).encode(result)
         if not data:
             problem = self._results.describe_problem(result)

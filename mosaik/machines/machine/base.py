@@ -11,7 +11,7 @@ from blake3 import blake3
 
 from mosaik._util.validation import check_key
 from mosaik.encoding.annotations import bare_type
-from mosaik.errors import CodecError, ConfigError, Rejected
+from mosaik.errors import CodecError, ConfigError, FrameTooLarge, Rejected
 from mosaik.machines.machine.context import MachineContext, PackedContext
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
@@ -351,7 +351,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             ConfigError: No command is running.
         """
         transaction = self.__require_command("emit()")
-        transaction.events.append(self._mosaik_runner.returned.encode_event(key, value))
+        transaction.events.append(
+            self._mosaik_runner.returned.encode_event(key, value, transaction.access.check)
+        )
 
     @property
     def event_revision(self) -> int:
@@ -420,6 +422,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             max_command_bytes=MAX_COMMAND_BYTES,
             commands=definition.command_calls,
             queries=definition.query_calls,
+            command_limit=definition.command_limit,
+            query_limit=definition.query_limit,
+            encode_answer=self._mosaik_runner.encode_answer,
             read_older=self._mosaik_runner.read_command,
             with_earliest_keys=self._mosaik_runner.with_earliest_keys,
             describe_misuse=describe_misuse,
@@ -461,10 +466,15 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             )
             raise CodecError(f"{query!r} is not a query of {type(self).__name__}: {remedy}")
         # The round trip checks the arguments, and converts them as it does for a remote client.
-        codec = self.__definition.query_codec
+        codec, limit = self.__definition.query_codec, self.__definition.query_limit
+        limit.check_unencoded(query)
         try:
             encoded = codec.encode(query)
+            if len(encoded) > limit.light_bytes:
+                limit.check(encoded)
             decoded = codec.decode(encoded)
+        except FrameTooLarge:
+            raise
         except CodecError as error:
             reason = error.__cause__ or error
             raise CodecError(

@@ -14,6 +14,7 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
+from mosaik.schema.calls.limit import CallLimit
 from mosaik.state_machine.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.protocol.returned import ReturnedReader
@@ -138,6 +139,10 @@ class Internals(NamedTuple):
         max_command_bytes: The largest encoded command, if that is less than an entry can hold.
         commands: The commands of a `Machine`, whose peers and clients may have others.
         queries: Likewise its queries.
+        command_limit: The limit on the values in a command of a `Machine`.
+        query_limit: Likewise for its queries.
+        encode_answer: Encodes the result of the latest query within that query's time limit, or raises
+            `TimeLimitExceeded`. It returns no bytes for a result that cannot be encoded.
         read_older: Decodes a command of older code, which the command type alone may refuse.
         with_earliest_keys: Gives keyed payloads the fingerprints that they had before any addition.
         describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
@@ -162,6 +167,9 @@ class Internals(NamedTuple):
     max_command_bytes: int | None = None
     commands: Calls | None = None
     queries: Calls | None = None
+    command_limit: CallLimit | None = None
+    query_limit: CallLimit | None = None
+    encode_answer: Callable[[Any], bytes] | None = None
     read_older: Callable[[bytes], Any] | None = None
     with_earliest_keys: Callable[[list[bytes]], list[bytes]] = list
     describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""

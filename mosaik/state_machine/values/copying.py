@@ -5,7 +5,7 @@ process has already loaded. A name from a peer or a snapshot therefore imports n
 kind of class. `mosaik.state_machine.values.result_codec` encodes rejections with these functions.
 """
 
-from collections.abc import Iterable, Iterator, MappingView, Sequence
+from collections.abc import Callable, Iterable, Iterator, MappingView, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
@@ -29,12 +29,17 @@ _ORDINARY: Final[dict[type, Shape]] = {
     StableSet: STANDARD["set"],
     StableFrozenSet: STANDARD["frozenset"],
 }
+#: Fewer parts take too little time to check the clock.
+_UNCHECKED_PARTS: Final = 256
 
 
-def copy_value(value: Any, builders: dict[type, Shape] = _ORDINARY) -> Any:
+def copy_value(
+    value: Any, builders: dict[type, Shape] = _ORDINARY, check: Callable[[], None] | None = None
+) -> Any:
     """Return a deep copy. Unlike `deepcopy`, it runs no `__post_init__` and does not recurse.
 
-    `builders` has the shapes that build the copies of some classes, in place of their own.
+    `builders` has the shapes that build the copies of some classes, in place of their own. `check` is
+    called now and then, and may raise to end a long copy.
     """
     if type(value) in ATOMS:
         return value
@@ -46,8 +51,13 @@ def copy_value(value: Any, builders: dict[type, Shape] = _ORDINARY) -> Any:
     # A view creates its parts on demand. They must live, so that no later part gets their `id`.
     originals = [parts]
     remaining, done = iter(parts), list[Any]()
+    unchecked = _UNCHECKED_PARTS
     while True:
         for part in remaining:
+            unchecked -= 1
+            if not unchecked and check is not None:
+                unchecked = _UNCHECKED_PARTS
+                check()
             if type(part) in ATOMS:
                 done.append(part)
             elif id(part) in copies or (started := _start(part, copies, builders)) is None:
@@ -104,10 +114,13 @@ def _copy_other(value: Any) -> Any:
     return items if isinstance(value, partial | MethodType) else deepcopy(value)
 
 
-def detach(rejection: ErrorResult) -> ErrorResult:
-    """Return a copy that shares nothing with the machine: neither its state nor its stack frames."""
+def detach(rejection: ErrorResult, check: Callable[[], None] | None = None) -> ErrorResult:
+    """Return a copy that shares nothing with the machine: neither its state nor its stack frames.
+
+    If `check` ends the copy, this returns the original. So the caller must then check again.
+    """
     try:
-        return rebuild(type(rejection), *copy_value((rejection.args, vars(rejection))))
+        return rebuild(type(rejection), *copy_value((rejection.args, vars(rejection)), check=check))
     except Exception:  # noqa: BLE001 - an uncopyable rejection is still a rejection
         return rejection.with_traceback(None)
 

@@ -27,8 +27,7 @@ Only a rejection or a failure is a map. So the first byte tells whether a comman
 rest cannot be decoded. The stand-ins for a result that is gone follow that rule.
 """
 
-from collections.abc import Iterable, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
@@ -54,6 +53,10 @@ NO_OUTCOME: Final = b"\x90"
 STAND_INS: Final = (NO_RESULT, NO_ERROR, NO_OUTCOME)
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def _no_limit() -> None:
+    pass
 
 
 def is_error(encoded: bytes) -> bool:
@@ -119,6 +122,7 @@ class ResultCodec:
         #: The other classes whose last result had only atoms, with the names of its parts.
         self._flat: dict[type, tuple[Shape, Names]] = {}
         self._structs: dict[bytes, Any] = {}
+        self._check: Callable[[], None] = _no_limit
 
     def encode(self, result: Any) -> bytes:
         """Return the encoded result, or no bytes if it would not be restored as it is."""
@@ -153,6 +157,17 @@ class ResultCodec:
             return b""
         return encoded if len(encoded) <= _MAX_RESULT else b""
 
+    def encode_within(self, result: Any, check: Callable[[], None]) -> bytes:
+        """Do `encode`, and call ``check`` now and then. Once that has raised, it must keep raising."""
+        self._check = check
+        try:
+            encoded = self.encode(result)
+        finally:
+            self._check = _no_limit
+        if not encoded:
+            check()  # `encode` hides its error.
+        return encoded
+
     def encode_for_retry(self, result: Any) -> bytes:
         """Return the encoded result, or its stand-in if it would not be restored as it is."""
         return self.encode(result) or (NO_ERROR if isinstance(result, ERROR_RESULTS) else NO_RESULT)
@@ -172,9 +187,12 @@ class ResultCodec:
 
     def _walk(self, result: Any, path: str = "result") -> bytes:
         try:
-            tokens = self._writer.write(result, lambda: None)[0]
+            tokens = self._writer.write(result, self._check)[0]
         except Unplanned:
-            tokens = [*chain.from_iterable(Writer(self._classes).tokens(result, path))]
+            tokens = []
+            for part in Writer(self._classes).tokens(result, path):
+                tokens += part
+                self._check()
         cls = result.__class__
         is_flat = result.__class__ not in ATOMS and ATOMS.issuperset(map(type, tokens[1:]))
         if _is_plain_struct(cls) and cls not in self._classes.omitted:

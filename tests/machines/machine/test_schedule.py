@@ -172,8 +172,8 @@ def test_retry_scenario_detects_its_planted_bug(
             rejection_changes_no_timer,
             (
                 vars(Runner)["_evaluate"],
-                "_encode_result(copy)",
-                "_encode_result(copy), transaction.changes()",
+                "_encode_result(copy, check)",
+                "_encode_result(copy, check), transaction.changes()",
             ),
         ),
     ],

@@ -45,7 +45,9 @@ def _post_at_once(port: int, id: str) -> None:
 BUGS: Final[dict[str, Change]] = {
     "new-leader-drops-runs": replaces(lifecycle.interrupt, _drop),
     "rejection-keeps-tasks": edits(
-        Runner._evaluate, "_encode_result(copy)", "_encode_result(copy), transaction.changes()"
+        Runner._evaluate,
+        "_encode_result(copy, check)",
+        "_encode_result(copy, check), transaction.changes()",
     ),
     "call-precedes-commit": replaces(machine.on_evaluated, _post_at_once),
     "task-outlives-its-command": replaces(lifecycle.finish, _finish_unless_retried),

@@ -172,8 +172,8 @@ def rejected_command_keeps_its_tasks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(f"{Runner.__module__}.lifecycle", lifecycle, raising=False)
     edits(
         Runner._evaluate,
-        "self._encode_result(copy)",
-        "self._encode_result(copy), lifecycle.requested_changes("
+        "self._encode_result(copy, check)",
+        "self._encode_result(copy, check), lifecycle.requested_changes("
         "transaction.access.rows, transaction.tasks, check, ends_task=False)",
     ).plant(patch)
 

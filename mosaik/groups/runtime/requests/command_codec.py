@@ -1,7 +1,9 @@
 """Encoding of a state machine's commands, and their validation before they enter the log."""
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
@@ -22,19 +24,27 @@ from mosaik.primitives.session_header import (
     require_no_effects,
     unwrap,
 )
+from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.schema.calls.names import NO_NAME, name_in
 from mosaik.state_machine.protocol.calls import Command, preview
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
+#: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
+VALIDATED_PER_TURN: Final = 1024
+#: The bytes of a member's commands to check in one turn: for a `Machine`, about one call at its limit.
+_BYTES_PER_TURN: Final = 1024 * 1024
+_MACHINE_BYTES_PER_TURN: Final = 64 * 1024
+#: A member with other code may count a call differently, and a refusal would fail the whole batch.
+_MAX_FORWARDED_VALUES: Final = 2 * MAX_VALUES
 
 
 class CommandCodec:
     """The encoder and validator of one state machine's commands.
 
     An undecodable command must never enter the log. It would stop every replica, again after each
-    restart.
+    restart. Each method checks the `CallLimit` of a `Machine` before it decodes a command.
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
@@ -50,9 +60,20 @@ class CommandCodec:
         self._is_bounded = has_bounded_depth(machine.command_type)
         #: The classes of commands that bound it, even if others do not.
         self._bounded = bounded_structs(machine.command_type)
+        self._values = values = self._internals.command_limit
+        self._admit = None if values is None else values.check
+        #: The most bytes to check in one piece, unless a single command is larger. A client gets fewer than a
+        #: member, because it may leave out fields so that few bytes stand for many values.
+        self.bytes_at_once: Final = _BYTES_PER_TURN if values is None else _MACHINE_BYTES_PER_TURN
+        self.client_bytes_at_once: Final = (
+            _BYTES_PER_TURN if values is None else 4 * values.light_bytes
+        )
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
         """Encode commands without checking that they can be decoded; see `validate`."""
+        if self._values is not None:
+            for command in commands:
+                self._values.check_unencoded(command)
         try:
             return self._codec.encode_all(commands)
         except CodecError:
@@ -60,8 +81,10 @@ class CommandCodec:
 
     def encode_checked(self, command: Any) -> bytes:
         """Do `encode` and `validate` for one command, at a lower cost. It raises their errors."""
+        if self._values is not None:
+            self._values.check_unencoded(command)
         try:
-            payload = self._codec.encode_checked(command)
+            payload = self._codec.encode_checked(command, self._admit)
             if type(command) in self._bounded or not self._is_too_deep(payload):
                 return payload
         except CodecError as error:  # The calls below describe it.
@@ -90,6 +113,7 @@ class CommandCodec:
 
     def validate(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
         """Check that every node can decode these payloads into the same types of command."""
+        self._check_values(payloads, MAX_VALUES)
         try:
             self._codec.validate(commands, payloads)
         except CodecError:
@@ -99,6 +123,21 @@ class CommandCodec:
             for command, payload in zip(commands, payloads, strict=True):
                 if self._is_too_deep(payload):
                     raise self._invalid_command(command, _TOO_DEEP)
+
+    def validate_part(self, commands: Sequence[Any], payloads: Sequence[bytes], start: int) -> int:
+        """Do `validate` for as many commands from ``start`` on as suit one turn. Return where they end."""
+        stop = min(start + VALIDATED_PER_TURN, len(payloads))
+        if self._values is not None:
+            ends = list(accumulate(map(len, payloads[start:stop])))
+            stop = min(start + max(bisect_right(ends, self.bytes_at_once), 1), stop)
+        self.validate(commands[start:stop], payloads[start:stop])
+        return stop
+
+    def _check_values(self, commands: Sequence[bytes], limit: int) -> None:
+        values = self._values
+        if values is not None and max(map(len, commands), default=0) > values.light_bytes:
+            for command in commands:
+                values.check(command, limit)
 
     def _is_too_deep(self, payload: bytes) -> bool:
         """Return True if a payload that decodes here may be nested too deeply for another node."""
@@ -114,10 +153,11 @@ class CommandCodec:
         reason = self._internals.describe_misuse(command, Command) or reason
         return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
 
-    def check_all(self, payloads: Sequence[bytes]) -> list[Any]:
+    def check_all(self, payloads: Sequence[bytes], limit: int = MAX_VALUES) -> list[Any]:
         """Do `check` for each payload, at a lower cost. It raises the first error."""
         try:
             commands = commands_of(payloads)
+            self._check_values(commands, limit)
             decoded = self._codec.decode_all(commands)
             is_bounded = self._is_bounded or self._bounded.issuperset(map(type, decoded))
             if len(decoded) == len(payloads) and (
@@ -126,7 +166,7 @@ class CommandCodec:
                 return decoded
         except CodecError:
             pass  # The calls below describe the error.
-        return list(map(self.check, payloads))
+        return [self.check(payload, limit) for payload in payloads]
 
     def check_forwarded(self, payloads: Sequence[bytes]) -> None:
         """Do `check_all`, but let a well-formed call of a `Machine` pass, since a peer may have other code.
@@ -134,15 +174,15 @@ class CommandCodec:
         No replica decodes it, and the leader refuses it without the rest of its batch.
         """
         try:
-            self.check_all(payloads)
+            self.check_all(payloads, _MAX_FORWARDED_VALUES)
         except CodecError:
             if self._internals.commands is None:
                 raise
             for payload in payloads:
-                if (command := self._command_in(payload)) is not None and not self._is_call(
-                    command
-                ):
-                    self.check_command(command)
+                if (command := self._command_in(payload)) is not None:
+                    self._check_values([command], _MAX_FORWARDED_VALUES)
+                    if not self._is_call(command):
+                        self.check_command(command)
 
     def _is_call(self, command: bytes) -> bool:
         try:
@@ -151,10 +191,10 @@ class CommandCodec:
         except (msgspec.MsgspecError, ValueError, RecursionError):
             return False
 
-    def check(self, payload: bytes) -> Any:
+    def check(self, payload: bytes, limit: int = MAX_VALUES) -> Any:
         """Return the command in a forwarded payload, or None for a valid session entry; else `CodecError`."""
         command = self._command_in(payload)
-        return None if command is None else self.check_command(command)
+        return None if command is None else self.check_command(command, limit)
 
     def _command_in(self, payload: bytes) -> bytes | None:
         require_no_effects(payload)
@@ -168,8 +208,14 @@ class CommandCodec:
             raise CodecError("a repeat came without its command, which only the leader may omit")
         return None
 
-    def check_command(self, command: bytes) -> Any:
+    def check_command(self, command: bytes, limit: int = MAX_VALUES) -> Any:
         """Do `check` for a command without any header."""
+        if (values := self._values) is not None and len(command) > values.light_bytes:
+            if len(command) > self._limit:
+                raise FrameTooLarge(
+                    f"a command of {self._machine} takes {len(command)} bytes; the limit is {self._limit}"
+                )
+            values.check(command, limit)
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:

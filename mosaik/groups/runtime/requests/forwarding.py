@@ -9,6 +9,7 @@ from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
+from mosaik.groups.runtime.requests.request import count_fitting
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.retired import recorded_trees
@@ -68,11 +69,16 @@ class ForwardQueue:
     """Forwarded batches, in the order of their arrival.
 
     Each of ``checks`` raises `CodecError` for an invalid payload, which would stop replicas if
-    committed.
+    committed. A batch of more than ``bytes_per_turn`` is checked over several turns.
     """
 
-    def __init__(self, *checks: Callable[[Sequence[bytes]], object]) -> None:
+    def __init__(
+        self, *checks: Callable[[Sequence[bytes]], object], bytes_per_turn: int = _BYTES_PER_TURN
+    ) -> None:
         self._checks = checks
+        self._bytes_per_turn = bytes_per_turn
+        #: How many commands of the first batch have been checked.
+        self._checked = 0
         self._queue: deque[_Arrival] = deque()
         self._commands = 0
         self._bytes = 0
@@ -103,29 +109,41 @@ class ForwardQueue:
             bond, forward, size = self._queue[0]
             full = (
                 count + len(forward.payloads) > _COMMANDS_PER_TURN
-                or admitted_bytes + size > _BYTES_PER_TURN
+                or admitted_bytes + size > self._bytes_per_turn
             )
             if admitted and full:
+                break
+            is_current = (forward.cluster_id, forward.term) == current
+            is_valid = is_current and not bond.is_terminated and self._validate(bond, forward, size)
+            if is_valid and self._checked < len(forward.payloads):
                 break
             self._queue.popleft()
             self._commands -= len(forward.payloads)
             self._bytes -= size
+            self._checked = 0
             # Accept a batch only in the cluster and term that its sender named. In another term, a
             # later batch could be accepted after an earlier one was refused, which breaks the
             # caller's order. In another cluster, a command that was reported as rejected could be applied.
-            if (forward.cluster_id, forward.term) != current:
+            if not is_current:
                 reason = "the receiver is not the leader of that term, or cannot write to its store"
                 bond.send(ForwardRefused(forward.token, reason, retry=True))
-            elif not bond.is_terminated and self._validate(bond, forward):
+            elif is_valid:
                 admitted.append((bond, forward))
                 count += len(forward.payloads)
                 admitted_bytes += size
         return admitted
 
-    def _validate(self, bond: Bond, forward: Forward) -> bool:
+    def _validate(self, bond: Bond, forward: Forward, size: int) -> bool:
+        """Check the next part of a batch, and refuse the batch if that is invalid."""
+        payloads, start = forward.payloads, self._checked
+        if size > self._bytes_per_turn:
+            payloads = payloads[
+                start : start + count_fitting(payloads, start, 0, self._bytes_per_turn)
+            ]
+        self._checked += len(payloads)
         try:
             for check in self._checks:
-                check(forward.payloads)
+                check(payloads)
         except CodecError as error:
             bond.send(ForwardRefused(forward.token, f"{error!s:.200}"))
             return False

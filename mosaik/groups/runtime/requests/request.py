@@ -41,8 +41,6 @@ MAX_BATCH_COMMANDS: Final = 512
 MAX_BATCH_BYTES: Final = 512 * 1024
 #: The most bytes of calls that share a request. It is never split, and a renewal may be behind it.
 _MAX_JOINED_BYTES: Final = 256 * 1024
-#: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
-VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
 _REFUSALS: Final = (*ERROR_RESULTS, VersionNotInForce, ResultUnavailable, Offline, OutcomeUnknown)
 
@@ -81,9 +79,10 @@ class Request:
         report: Receives the outcomes. It is called within a turn, so it must not raise or submit.
         is_whole: The request has one outcome for all its commands.
         is_feed: A command succeeds when the leader has appended it, not when it is applied.
-        validate: Checks that all nodes can decode the commands after the first `VALIDATED_PER_TURN`.
-            Checking ten thousand at once would stall the event loop. Nothing is sent until all are
-            checked, because one invalid command must reject the whole request.
+        validate: Checks that all nodes can decode some commands from a position on, and returns where
+            they end. Checking ten thousand at once would stall the event loop. Nothing is sent until all
+            are checked, because one invalid command must reject the whole request.
+        validated: The position from which that is still to do.
     """
 
     #: Adds the session headers to the payloads from a position on, when they are sent.
@@ -111,7 +110,8 @@ class Request:
         *,
         is_whole: bool = False,
         is_feed: bool = False,
-        validate: Callable[[Sequence[Any], Sequence[bytes]], None] | None = None,
+        validate: Callable[[Sequence[Any], Sequence[bytes], int], int] | None = None,
+        validated: int = 0,
     ) -> None:
         self.commands = commands
         self.payloads = payloads
@@ -121,7 +121,7 @@ class Request:
         self.is_feed = is_feed
         #: None once all commands are validated and may be sent.
         self.validate = validate
-        self._validated = VALIDATED_PER_TURN
+        self._validated = validated
         #: The total size of the payloads, in bytes.
         self.size = sum(map(len, payloads))
         #: The number of commands sent to a leader, and how many of those will never be applied.
@@ -152,9 +152,8 @@ class Request:
         """Continue the validation, if any. If a command is invalid, fail the request and return False."""
         if self.validate is None:
             return True
-        begin, end = self._validated, self._validated + VALIDATED_PER_TURN
         try:
-            self.validate(self.commands[begin:end], self.payloads[begin:end])
+            end = self.validate(self.commands, self.payloads, self._validated)
         except CodecError as error:
             invalid = error  # Python unbinds `error` after this block.
             self.fail(lambda: invalid)

@@ -49,6 +49,7 @@ from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
 from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
+from mosaik.schema.calls.limit import CallLimit
 from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
 from mosaik.schema.calls.pack import Pack
 from mosaik.schema.calls.retired import recorded_trees
@@ -201,6 +202,8 @@ class Definition:
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
         self.command_calls: Final = Calls(self._name, "command", self.command_type, self.trees)
         self.query_calls: Final = Calls(self._name, "query", self.query_type, self.trees)
+        self.command_limit: Final = CallLimit(self.command_calls, self._version)
+        self.query_limit: Final = CallLimit(self.query_calls, self._version)
         self.local: Final = frozenset(
             name
             for base in bases

@@ -8,7 +8,9 @@ A value that the record allows and this code's type does not is refused, even if
 Every refusal is a failure and no `Rejected`, so it leaves the idempotency key unused.
 """
 
+import time
 from functools import cached_property, partial
+from math import inf
 from typing import Any
 
 import msgspec
@@ -193,8 +195,11 @@ class CommandsInForce:
         except Lacking as lacking:
             raise AdditionNotInForce.of(f"{use} {lacking}") from None
 
-    def with_earliest_keys(self, payloads: list[bytes]) -> list[bytes]:
-        """Give the keyed payloads the fingerprints that they had before any addition."""
+    def with_earliest_keys(self, payloads: list[bytes], seconds: float = inf) -> list[bytes]:
+        """Give the keyed payloads the fingerprints that they had before any addition.
+
+        That may decode them, so it leaves out those that remain after ``seconds``.
+        """
         if (adapter := self._adapter) is None:
             return payloads
 
@@ -204,7 +209,13 @@ class CommandsInForce:
             key = adapter.adapt_key(header.key, call, self._complete)
             return payload[: len(payload) - len(call) - len(key)] + key + call
 
-        return [rewrite(each) if has_key(each) else each for each in payloads]
+        until = time.perf_counter() + seconds
+        done: list[bytes] = []
+        for payload in payloads:
+            done.append(rewrite(payload) if has_key(payload) else payload)
+            if time.perf_counter() > until:
+                break
+        return done
 
 
 def require_not_retired(method: Method, version: int, *, has_caller: bool) -> None:

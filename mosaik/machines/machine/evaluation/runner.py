@@ -179,6 +179,8 @@ class Runner:
         self.health = CallHealth(time.monotonic)
         #: The class of the latest command that has run, which a timer or a task may have held.
         self._command_class: type = object
+        #: Checks the time limit of the latest query.
+        self._check_query: Callable[[], None] = _no_limit
         self.outside = Outside()
         self.pace = Pace()
         #: For tests: gets a query and the attributes that it modified in vain.
@@ -530,10 +532,10 @@ class Runner:
             if isinstance(rejection, DuplicateKey) and not has_caller:
                 raise
             transaction.access.require_sound_verdict(rejection)
-            copy = detach(rejection)
-            if not has_caller and not self.returned.logged.encode(copy):
+            copy = detach(rejection, check)
+            if not has_caller and not self.returned.logged.encode_within(copy, check):
                 copy = Rejected(text_of(rejection))  # No caller gets it, so it need not fail.
-            return CommandEffects(CommandStatus.REJECTED, self._encode_result(copy))
+            return CommandEffects(CommandStatus.REJECTED, self._encode_result(copy, check))
         except Exception as error:
             add_remedy(error)
             check()  # The command may have replaced the budget's error with its own.
@@ -547,7 +549,7 @@ class Runner:
             kind = Rejected if isinstance(result, Rejected) else CommandFailed
             raise CodecError(f"the command returned a {kind.__name__}; raise it instead")
         elif type(result) is str or not is_own_cell(result):
-            result = self._encode_result(copy_value(result))
+            result = self._encode_result(copy_value(result, check=check), check)
         changes = transaction.changes()
         if self._has_pending_arguments and (transaction.timers or transaction.tasks):
             changes += set_marks(transaction.access.rows, [ARGUMENTS_MARK])
@@ -570,8 +572,8 @@ class Runner:
         assert transaction.context is not None
         return self._evaluate(transaction, command, None, transaction.context.version)
 
-    def _encode_result(self, result: Any) -> bytes:
-        if not (encoded := self.returned.logged.encode(result)):
+    def _encode_result(self, result: Any, check: Callable[[], None]) -> bytes:
+        if not (encoded := self.returned.logged.encode_within(result, check)):
             raise CodecError(self.returned.logged.describe_problem(result))
         return encoded
 
@@ -580,15 +582,15 @@ class Runner:
         if self.current.transaction is not None:
             return copy_value(run(self._machine, query))
         budget = self._query_budget()
-        check = budget.check
+        check = self._check_query = budget.check
         transaction = self._open(self._visible_rows(), check, is_query=True)
         transaction.revision = self.history.revision
         self.current.transaction = transaction
         try:
-            result = copy_value(run(self._machine, query))
+            result = copy_value(run(self._machine, query), check=check)
         except Rejected as rejection:
             transaction.access.require_sound_verdict(rejection)
-            refusal = detach(rejection)
+            refusal = detach(rejection, check)
         except TypeError as error:
             add_remedy(error)
             raise
@@ -608,6 +610,11 @@ class Runner:
                 self.rows.pool.require_intact()
         check()
         raise refusal
+
+    def encode_answer(self, result: Any) -> bytes:
+        """Do `Internals.encode_answer`."""
+        check, self._check_query = self._check_query, _no_limit
+        return self.returned.codec.encode_within(result, check)
 
     def apply(self, effects: CommandEffects) -> None:
         """Advance the applied state by the effects of a committed command."""

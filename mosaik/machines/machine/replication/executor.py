@@ -1,5 +1,6 @@
 """Applying the logged effects of a `Machine`. It runs no code of the application and decodes no class."""
 
+import time
 from typing import Any, Final, NoReturn
 
 from msgspec.structs import replace
@@ -21,6 +22,8 @@ from mosaik.state_machine.protocol.context import ApplyContext
 
 #: How the metrics name each `CommandStatus`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "deferred")
+#: A chunk ends once its results have this size, because the member of their callers decodes them at once.
+_RESULT_BYTES: Final = 128 * 1024
 
 
 class EffectsExecutor(ReplicaExecutor):
@@ -42,6 +45,7 @@ class EffectsExecutor(ReplicaExecutor):
         self._first = 0
         #: The names of the commands that have succeeded in each pack of that chunk, by its position.
         self._packed: dict[int, list[str]] = {}
+        self._result_bytes = 0
 
     def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
         self._parts.discard()
@@ -49,6 +53,7 @@ class EffectsExecutor(ReplicaExecutor):
         self._outcomes = [None] * len(payloads)
         self._first = chunk.first
         self._packed = {}
+        self._result_bytes = 0
         results = super().apply(replace(chunk, payloads=list(payloads)), version, until)
         outcomes = self._outcomes[: len(results)]
         ran = sum(map(bool, outcomes))
@@ -76,6 +81,9 @@ class EffectsExecutor(ReplicaExecutor):
     async def wait_until_whole(self) -> None:
         while not self._parts.is_empty.is_set():
             await self._parts.is_empty.wait()
+
+    def _must_yield(self, until: float) -> bool:
+        return self._result_bytes >= _RESULT_BYTES or time.perf_counter() > until
 
     def _apply_commands(
         self,
@@ -106,6 +114,7 @@ class EffectsExecutor(ReplicaExecutor):
             if type(result) is bytes:
                 if encoded is not None:
                     encoded[len(results)] = result
+                self._result_bytes += len(result)
                 result = EncodedResult(result, index, self._runner.returned)
             results.append(result)
             if self._must_yield(until):

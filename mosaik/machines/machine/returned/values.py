@@ -122,8 +122,8 @@ class Returned:
         line = self._definition.line_listing("events", cls)
         return f"{cls.__name__} is not listed as an event; write `{line}`"
 
-    def encode_event(self, key: str, value: object) -> tuple[str, bytes]:
-        """Return an event as effects hold it, or raise `CodecError`."""
+    def encode_event(self, key: str, value: object, check: Callable[[], None]) -> tuple[str, bytes]:
+        """Return an event as effects hold it. Raise `CodecError`, or what ``check`` raises."""
         try:
             key = str.encode(key).decode()
         except (TypeError, ValueError) as error:
@@ -131,8 +131,9 @@ class Returned:
         if isinstance(value, BaseException):
             raise CodecError(f"the event {key!r:.100} is an exception; emit its text or a record")
         if type(value) not in ATOMS:
-            value = copy_value(value)  # The copy has real containers in place of views.
-        if not (encoded := self._events.encode(value)):
+            # The copy has real containers in place of views.
+            value = copy_value(value, check=check)
+        if not (encoded := self._events.encode_within(value, check)):
             raise CodecError(self._events.describe_problem(value, f"the event {key!r:.100}"))
         return key, encoded
 

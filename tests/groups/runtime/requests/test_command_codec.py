@@ -13,8 +13,7 @@ import pytest
 
 from mosaik.encoding.depth import MAX_NESTING
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge, MosaikError, Offline
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
-from mosaik.groups.runtime.requests.request import VALIDATED_PER_TURN
+from mosaik.groups.runtime.requests.command_codec import VALIDATED_PER_TURN, CommandCodec
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.ids import Digest, PeerId

@@ -15,11 +15,11 @@ from mosaik.groups.runtime.port import LeaderTerm
 from mosaik.groups.runtime.requests.batching import (
     MAX_FILL_DELAY,
 )
+from mosaik.groups.runtime.requests.command_codec import VALIDATED_PER_TURN
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.request import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
-    VALIDATED_PER_TURN,
     Request,
     resolve_whole,
 )
@@ -335,11 +335,13 @@ def submit_long(
     """Submit a partly validated request. ``validated`` collects the commands validated later."""
     pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
 
-    def validate(some: Sequence[str], payloads: Sequence[bytes]) -> None:
-        assert [each.encode() for each in some] == payloads
+    def validate(commands: Sequence[str], payloads: Sequence[bytes], start: int) -> int:
+        assert [each.encode() for each in commands] == payloads
+        some = commands[start : start + VALIDATED_PER_TURN]
         if "bad" in some:
             raise CodecError("bad")
         validated.extend(some)
+        return start + len(some)
 
     payloads = [each.encode() for each in commands]
     harness.enqueue(
@@ -350,6 +352,7 @@ def submit_long(
             resolve_whole(many=True),
             is_whole=True,
             validate=validate,
+            validated=VALIDATED_PER_TURN,
         )
     )
     return pending

@@ -170,7 +170,9 @@ RULES: dict[Callable[[], None], Change] = {
     scan_of_cached_records_shows_a_later_change: edits(
         cells.CellCodec.cached, "old[0] == cells", "True"
     ),
-    rejection_of_a_query_holds_real_copies: edits(Runner.query, "detach(rejection)", "rejection"),
+    rejection_of_a_query_holds_real_copies: edits(
+        Runner.query, "detach(rejection, check)", "rejection"
+    ),
     migration_appears_only_when_committed: edits(Runner.stage, ".fork()", ""),
 }
 

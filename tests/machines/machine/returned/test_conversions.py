@@ -56,7 +56,7 @@ def _read(writer: Any, reader: Any, record: Any) -> Any:
     result, event, rejection = names_of(writer)["values"]()
     return (
         reading.read_result(writing.logged.encode(result), reader.sell()),
-        reading.event_reader(Any)(writing.encode_event("key", event)[1]),
+        reading.event_reader(Any)(writing.encode_event("key", event, lambda: None)[1]),
         reading.read_result(writing.logged.encode(rejection), reader.sell()),
     )
 

@@ -165,7 +165,9 @@ def test_class_of_a_release_that_was_never_in_force_is_not_filled() -> None:
 
     group = Group([], gift("cents: int = 0"), rollout=True)
     runner = group.harness.machine._mosaik_runner
-    _, event = runner.returned.encode_event("a", names_of(type(group.harness.machine))["Gift"](700))
+    _, event = runner.returned.encode_event(
+        "a", names_of(type(group.harness.machine))["Gift"](700), lambda: None
+    )
     group.harness.restart(shop(*gift("amount: int = 0")))
     with pytest.raises(CodecError, match=r"Gift\.amount, for which no default is recorded"):
         group.harness.machine._mosaik_runner.returned.event_reader(Any)(event)

@@ -55,6 +55,7 @@ from mosaik.errors import (
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeFailure, UpgradeReply, UpgradeRequest
+from mosaik.groups.encoded_result import EncodedAnswer
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Obstacle, Upgrade
 from mosaik.groups.runtime.machine.query_failures import report_query_failure
@@ -71,6 +72,7 @@ from mosaik.schema.recorded import read_record, structure_of
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
+from mosaik.state_machine.values.shapes import ATOMS
 from mosaik.storage.page_file import UnreadablePage
 
 log = logging.getLogger("mosaik.groups")
@@ -91,6 +93,7 @@ class VersionGate:
         self._applier = applier
         self._code = applier.code
         self._isolates_queries = internals_of(machine).isolates_queries
+        self._encode_answer = internals_of(machine).encode_answer
         #: It raises `QueryDeferred` if the query should wait.
         self.on_query_failed: Callable[[object, Exception], None] = lambda query, error: None
 
@@ -99,8 +102,11 @@ class VersionGate:
         """True if this code's version is in force, so that no request is too new."""
         return self._applier.version >= self._code.version
 
-    def query(self, query: Any) -> Any:
-        """Run a query on the machine. Raise `VersionNotInForce` if it is too new."""
+    def query(self, query: Any, *, is_remote: bool = False) -> Any:
+        """Run a query on the machine. Raise `VersionNotInForce` if it is too new.
+
+        For a remote caller, a `Machine` also encodes the result, because that counts toward the time limit.
+        """
         in_force, code = self._applier.version, self._code
         if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
@@ -109,6 +115,9 @@ class VersionGate:
                 result = self._applier.isolation.run(self._machine.query, query)
             else:
                 result = self._machine.query(query)
+            if is_remote and self._encode_answer is not None and type(result) not in ATOMS:
+                encoded = self._encode_answer(result)
+                result = EncodedAnswer(encoded) if encoded else result
         except Rejected as rejection:
             raise detach(rejection) from None
         except UnreadablePage as error:

@@ -98,11 +98,12 @@ class Tip(Executor):
         self._budget = Budget(election_timeout)  # Less than a slice precedes the last command.
         self._election_timeout = election_timeout
         self._size = 0
-        payloads = self._runner.commands.with_earliest_keys(payloads)
+        seconds = min(_SLICE_SECONDS, _SLICE_FRACTION * election_timeout)
+        payloads = self._runner.commands.with_earliest_keys(payloads, seconds)
         count = len(payloads)
         times_ms = [position.time_ms] * count
         chunk = Commands(position.index, position.term, payloads, [0] * count, times_ms)
-        until = time.perf_counter() + min(_SLICE_SECONDS, _SLICE_FRACTION * election_timeout)
+        until = time.perf_counter() + seconds
         done = len(self.apply(chunk, self._version, until))
         self.index += done
         effects, self._effects = self._effects, {}

@@ -1,0 +1,288 @@
+"""Count the values in an encoded call, as a measure of the time that a member needs to decode it.
+
+Theory of operation
+-------------------
+Bytes say little about that time: four megabytes may be one `bytes`, or four million records. So the count
+follows the MessagePack tokens, together with the call's `Tree`, which says what each token will become. It
+builds no object of the application, and stops at a limit, so its own time is bounded too.
+
+A number or a plain text counts as one value. Whatever takes longer counts as several; see the constants.
+A sender may leave out fields or reorder them, so a record also counts the fields that it lacks, and one whose
+tag does not come first counts as the costliest member of its union.
+
+The application's own code has no bound: a validator, a `__hash__`, or a pattern that backtracks.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
+from decimal import Decimal
+from functools import cached_property, lru_cache
+from typing import Any, Final
+
+from msgspec import MsgspecError
+from msgspec.msgpack import decode, encode
+
+from mosaik.encoding.depth import LONG_CONTAINERS, LONG_SCALARS, MAX_NESTING, TOKEN_SIZES
+from mosaik.encoding.wire_type import TAG_FIELD, UNSET_FIELDS
+from mosaik.schema.calls.labels import kind_of, limits_of
+from mosaik.schema.calls.tree import Part, Record
+from mosaik.schema.wire import Slot
+
+#: What a record or a dict adds to its contents.
+RECORD_VALUES: Final = 4
+#: What an item of a set or a key of a dict adds. A fingerprint sorts them.
+_KEY_VALUES: Final = 2
+#: What a value adds that is parsed, such as a path, a URL or a time. It adds one more for each few bytes.
+_PARSED_VALUES: Final = 8
+_PARSED_BYTES: Final = 16
+_PARSED_KINDS: Final = frozenset(("uuid", "decimal", "datetime", "time", "registered"))
+#: A text with a pattern adds one value for this many bytes. Without ``^``, the search may start again at
+#: each character, so the square of the length counts.
+_MATCHED_BYTES: Final = 64
+_SEARCHED_BYTES_SQUARED: Final = 256
+#: Some passes read a value again for each level above it. So a value adds one for this many levels, and a
+#: long one adds one for this product of its bytes and its levels.
+_LEVELS: Final = 16
+_BYTE_LEVELS: Final = 4096
+#: The most that one byte of a call of a few kilobytes can count, apart from missing fields.
+MAX_VALUES_PER_BYTE: Final = 1 + _KEY_VALUES + _PARSED_VALUES + MAX_NESTING // _LEVELS
+#: Fewer keys than this are cheap even if their hashes are all equal.
+_FEW_KEYS: Final = 8
+
+_is_uuid: Final = re.compile(r"[0-9a-fA-F]{32}").fullmatch
+
+
+class TooMany(Exception):
+    """The count has passed its limit."""
+
+
+class TooDeep(Exception):
+    """Containers are nested more than `MAX_NESTING` levels deep."""
+
+
+class _Place:
+    """What a value may become at one place of a call. Without parts, it stays a plain value."""
+
+    def __init__(self, parts: frozenset[Part]) -> None:
+        self._parts: Final = parts
+        labels = {label for part in parts for label in part.labels}
+        kinds = {*map(kind_of, labels)}
+        patterns = [limits["pattern"] for it in labels if "pattern" in (limits := limits_of(it))]
+        self.is_parsed: Final = bool(kinds & _PARSED_KINDS) or any(it.has_text_form for it in parts)
+        self.is_matched: Final = bool(patterns)
+        self.is_searched: Final = not all(it.startswith(("^", r"\A")) for it in patterns)
+        self.is_set: Final = "set" in kinds
+        #: An `OrderedDict` is an array of pairs.
+        self.has_pairs: Final = any({"key", "item"} <= it.items.keys() for it in parts)
+        self._records: Final = [record for part in parts for record in part.records.values()]
+
+    @cached_property
+    def items(self) -> dict[str, "_Place"]:
+        """The places within its containers, by the keys of `Part.items`."""
+        return _merged(pair for part in self._parts for pair in part.items.items())
+
+    @cached_property
+    def layouts(self) -> dict[bool, list[tuple[bytes, "_Fields"]]]:
+        """For maps (True) and arrays, the fields of each record with the bytes that start it."""
+        found: dict[bool, list[tuple[bytes, _Fields]]] = {}
+        for is_map in False, True:
+            records = [it for it in self._records if it.layout.is_array != is_map]
+            tagged = [(_tag_bytes(it), _Fields([it])) for it in records if len(records) > 1]
+            found[is_map] = [it for it in tagged if it[0]]
+            if records:
+                found[is_map].append((b"", _Fields(records)))
+        return found
+
+
+class _Fields:
+    """The places of the fields of one record, or of any of several, by UTF-8 name or by index."""
+
+    def __init__(self, records: list[Record]) -> None:
+        self.width: Final = max(len(record.fields) for record in records)
+        self.places: Final = _merged(
+            (key.encode() if isinstance(key, str) else key, part)
+            for record in records
+            for key, part in record.keyed_fields
+        )
+        for key in (0, UNSET_FIELDS.encode(), *(it.layout.tag_field.encode() for it in records)):
+            self.places.setdefault(key, _PLAIN)
+        #: For any other key. A decoder also accepts a renamed field under its name in the code.
+        self.other: Final = _place_of(
+            frozenset(part for it in records for part in it.fields.values())
+        )
+
+
+#: It is cached so that a recursive type has a finite number of places.
+_place_of: Final = lru_cache(maxsize=4096)(_Place)
+_PLAIN: Final = _Place(frozenset())
+
+
+def _merged(pairs: Iterable[tuple[Any, Part]]) -> dict[Any, _Place]:
+    parts: dict[Any, set[Part]] = {}
+    for key, part in pairs:
+        parts.setdefault(key, set()).add(part)
+    return {key: _place_of(frozenset(each)) for key, each in parts.items()}
+
+
+def _tag_bytes(record: Record) -> bytes:
+    is_array, field, tag = record.layout
+    if tag is None:
+        return b""
+    return encode(tag) if is_array else encode(field) + encode(tag)
+
+
+@lru_cache(maxsize=256)
+def _place_of_call(record: Record) -> _Place:
+    return _Place(frozenset([Part("", "", Slot(), records={record.layout: record})]))
+
+
+def count_values(call: bytes, record: Record | None, limit: int) -> int:
+    """Count the values of a call. Raise `TooMany` beyond ``limit``, or `TooDeep`.
+
+    ``record`` describes the call, if the application has declared it.
+    """
+    scan = _Scan(call, limit)
+    with suppress(IndexError):  # The decoder refuses a truncated call.
+        scan.value(0, _PLAIN if record is None else _place_of_call(record), 0)
+    if scan.left < 0:
+        raise TooMany
+    return limit - scan.left
+
+
+class _Scan:
+    """One pass over a call. A container counts its items before they are read."""
+
+    def __init__(self, call: bytes, limit: int) -> None:
+        self._call: Final = call
+        self.left = limit
+
+    def value(self, at: int, place: _Place, depth: int) -> int:
+        """Count what the value at an offset adds, and return the offset after it."""
+        call = self._call
+        first = call[at]
+        if size := TOKEN_SIZES[first]:
+            if place.is_parsed and size > 1:
+                self.left -= _PARSED_VALUES
+            return at + size
+        if first in LONG_SCALARS:
+            width, more = LONG_SCALARS[first]
+            size = int.from_bytes(call[at + 1 : at + 1 + width])
+            self.left -= _values_of_long(size, place, depth, is_text=first >= 0xD9)
+            return at + 1 + width + more + size
+        if first in LONG_CONTAINERS:
+            width, each = LONG_CONTAINERS[first]
+            count = int.from_bytes(call[at + 1 : at + 1 + width])
+            return self._container(at + 1 + width, count, each == 2, place, depth + 1)
+        return self._container(at + 1, first & 0x0F, first < 0x90, place, depth + 1)
+
+    def _container(self, at: int, count: int, is_map: bool, place: _Place, depth: int) -> int:
+        self.left -= count * (1 + depth // _LEVELS)
+        if self.left < 0:
+            raise TooMany
+        if depth > MAX_NESTING:
+            raise TooDeep
+        for start, fields in place.layouts[is_map]:
+            if self._call.startswith(start, at):
+                return self._record(at, count, is_map, fields, depth)
+        items = place.items
+        if is_map:
+            self.left -= RECORD_VALUES
+            return self._keyed(
+                at, count, items.get("key", _PLAIN), items.get("value", _PLAIN), depth
+            )
+        item = items.get("item", _PLAIN)
+        if place.is_set or place.has_pairs:
+            return self._keyed(at, count, item, None, depth, are_pairs=place.has_pairs)
+        if "0" in items:  # a tuple of fixed length
+            for index in range(count):
+                at = self.value(at, items.get(str(index), item), depth)
+            return at
+        for _ in range(count):
+            at = self.value(at, item, depth)
+        return at
+
+    def _record(self, at: int, count: int, is_map: bool, fields: _Fields, depth: int) -> int:
+        self.left -= RECORD_VALUES + max(fields.width - count, 0)
+        call, places = self._call, fields.places
+        for index in range(count):
+            key: bytes | int = index
+            if is_map:
+                start, first = at, call[at]
+                at = self.value(at, _PLAIN, depth)
+                header = 1 + LONG_SCALARS[first][0] if first in LONG_SCALARS else 1
+                key = call[start + header : at]
+            at = self.value(at, places.get(key, fields.other), depth)
+        return at
+
+    def _keyed(
+        self,
+        at: int,
+        count: int,
+        key: _Place,
+        value: _Place | None,
+        depth: int,
+        *,
+        are_pairs: bool = False,
+    ) -> int:
+        """Count the items of a set, or the keys and values of a dict."""
+        self.left -= count * _KEY_VALUES
+        call = self._call
+        # The hash of a text is random, and only a few numbers of 64 bits can share one.
+        chosen: list[bytes] = []
+        key_values = 0
+        for _ in range(count):
+            start, left = at, self.left
+            at = self.value(at, key, depth)
+            if count > _FEW_KEYS and (key.is_parsed or _is_container(call[start])):
+                chosen.append(call[start:at])
+                key_values += left - self.left + 1
+            if value is not None:
+                at = self.value(at, value, depth)
+        if chosen and self.left >= 0:
+            self.left -= _count_collisions(chosen, are_pairs) * key_values // len(chosen)
+        return at
+
+
+def _is_container(first: int) -> bool:
+    return 0x80 <= first < 0xA0 or first in LONG_CONTAINERS
+
+
+def _values_of_long(size: int, place: _Place, depth: int, *, is_text: bool) -> int:
+    """Return what a long text, `bytes` or extension adds."""
+    values = size * depth // _BYTE_LEVELS
+    if place.is_parsed:
+        values += _PARSED_VALUES + is_text * size // _PARSED_BYTES
+    if place.is_matched and is_text:
+        searched = place.is_searched * size * size // _SEARCHED_BYTES_SQUARED
+        values += size // _MATCHED_BYTES + searched
+    return values
+
+
+def _count_collisions(keys: list[bytes], are_pairs: bool) -> int:
+    """Return how many pairs of encoded keys will have equal hashes. A set compares each such pair."""
+    hashes: list[int] = []
+    for encoded in keys:
+        # The decoder refuses such a key, but only after it has added those before it.
+        with suppress(MsgspecError, ValueError, TypeError, LookupError):
+            key = decode(encoded)
+            hashes.append(hash(_hashed_like(key[0] if are_pairs else key)))
+    return sum(count * (count - 1) // 2 for count in Counter(hashes).values())
+
+
+def _hashed_like(value: Any) -> Any:
+    """Return a plain value with the hash that a key will have as a UUID, a decimal, a tuple or a record."""
+    cls: Any = value.__class__
+    if cls is list:
+        return tuple(map(_hashed_like, value))
+    if cls is dict:
+        fields = (it for name, it in value.items() if name not in (TAG_FIELD, UNSET_FIELDS))
+        return tuple(map(_hashed_like, fields))
+    if cls is str:
+        text = value.partition(":")[2] if value.startswith("@") else value  # the label in a union
+        if _is_uuid(digits := text.replace("-", "")):
+            return int(digits, 16)
+        with suppress(ArithmeticError):
+            return Decimal(text)
+    return value
