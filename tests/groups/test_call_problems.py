@@ -13,11 +13,13 @@ import pytest
 
 from mosaik import Machine, Rejected, Table, backfill, command, query
 from mosaik.cli.cluster.status import _find_obstacle
-from mosaik.errors import ImportStopped, MosaikError
+from mosaik.errors import FrameTooLarge, ImportStopped, MosaikError
 from mosaik.groups import importing
 from mosaik.groups.leadership import _is_ready
 from mosaik.groups.status.build import describe_to_peer
+from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.state_machine.protocol.call_health import REPORT_SECONDS
+from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.client.member import member
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.test_group import close_all, settle
@@ -44,6 +46,10 @@ def spend(seconds: float) -> None:
     Spent.seconds += seconds
 
 
+class Stranger:
+    """No client can get one."""
+
+
 class Meter(Machine, name="meter"):
     rows: Table[int, bytes]
 
@@ -65,6 +71,27 @@ class Meter(Machine, name="meter"):
             raise Rejected(word)
         if word != "yes":
             raise KeyError(word)
+
+    @command
+    def add(self, numbers: list[int], blob: bytes = b"") -> None:
+        pass
+
+    @query
+    def count(self, numbers: list[int]) -> int:
+        return len(numbers)
+
+    @query
+    def blob(self, size: int) -> bytes:
+        return bytes(size)
+
+    @query
+    def unfit(self) -> Any:
+        return Stranger()
+
+    @query
+    def listing(self, seconds: float) -> list[int]:
+        spend(seconds)
+        return [1]
 
     @backfill(over="rows")
     def visit(self, key: int, row: bytes, seconds: float) -> None:
@@ -184,6 +211,60 @@ async def test_large_changes_are_reported_before_and_after_they_exceed_the_entry
         ]
 
 
+async def test_calls_with_many_values_are_reported_before_and_after_they_are_refused() -> None:
+    async with member(Meter()) as node:
+        for count in [MAX_VALUES // 3] * 3 + [MAX_VALUES * 2 // 3] * 3 + [MAX_VALUES + 1] * 3:
+            with suppress(FrameTooLarge):
+                await node.group.execute(Meter.add([0] * count))
+            await attempt(node.group.query(Meter.count([0] * count)))
+        assert {
+            (it.method, it.limit or it.error, it.count) for it in (await node.group.inspect()).calls
+        } == {
+            (method, cause, 3)
+            for method in ("add", "count")
+            for cause in ("values", "FrameTooLarge")
+        }
+
+
+@pytest.mark.slow
+async def test_large_arguments_and_results_of_a_client_are_reported() -> None:
+    async with member(Meter()) as node, node.client(Meter()) as client:
+        for _ in range(3):
+            await client.execute(Meter.add([], bytes(3 << 20)))
+            await client.query(Meter.blob(9 << 20))
+            await attempt(client.query(Meter.blob(17 << 20)))
+        assert await calls_of(node.group) == [
+            ("query", "blob", "FrameTooLarge"),
+            ("command", "add", "bytes"),
+            ("query", "blob", "result"),
+        ]
+
+
+async def test_query_whose_result_cannot_be_sent_is_reported_as_failing() -> None:
+    async with member(Meter()) as node, node.client(Meter()) as client:
+        for _ in range(3):
+            await attempt(client.query(Meter.unfit()))
+        assert await calls_of(node.group) == [("query", "unfit", "CodecError")]
+
+
+async def test_slow_query_of_a_client_counts_once_with_the_encoding_of_its_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    encode = ResultCodec.encode_within
+    async with member(Meter()) as node, node.client(Meter()) as client:
+        limit = limit_of(node.group)
+
+        def encode_slowly(*arguments: Any) -> bytes:
+            spend(0.3 * limit)
+            return encode(*arguments)
+
+        monkeypatch.setattr(ResultCodec, "encode_within", encode_slowly)
+        for part in 0.1, 0.3, 0.3, 0.6:
+            await client.query(Meter.listing(part * limit))
+        (report,) = (await node.group.inspect()).calls
+        assert (report.count, report.used) == (3, pytest.approx(0.9))
+
+
 @pytest.fixture
 def packs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importing, "_MIN_PACK_ROWS", 1)
@@ -205,6 +286,14 @@ async def test_only_commands_that_took_effect_count_as_applied(*, is_client: boo
         for word in "yes", "yes", "conflict":
             await attempt(caller.execute(Meter.check(word), idempotency_key="once"))
         assert outcomes(node.group) == (2, 3, 1)
+
+
+@pytest.mark.usefixtures("packs")
+async def test_slow_rows_of_an_import_are_reported() -> None:
+    async with member(Meter()) as node:
+        await node.group.execute_each([Meter.work(0.6 * limit_of(node.group))] * 3)
+        assert await calls_of(node.group) == [("command", "work", "time")]
+        assert node.group._running.activity.commands.by_name["@pack"]["succeeded"]
 
 
 @pytest.mark.usefixtures("packs")

@@ -32,7 +32,7 @@ _FEWER_ROWS: Final = (
 )
 _SMALLER_CALLS: Final = "Send the data in several calls."
 
-#: What each `CallLimit` is, and its remedy.
+#: What each `LimitName` is, and its remedy.
 _LIMITS: Final = {
     "time": ("the time limit", _FEWER_ROWS),
     "bytes": ("the limit on the bytes of a call", _SMALLER_CALLS),

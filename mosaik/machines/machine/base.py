@@ -471,7 +471,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         try:
             encoded = codec.encode(query)
             if len(encoded) > limit.light_bytes:
-                limit.check(encoded)
+                size, values = len(encoded) / codec.limit, limit.count(encoded)
+                self._mosaik_runner.report_size("query", query, size, values)
             decoded = codec.decode(encoded)
         except FrameTooLarge:
             raise

@@ -22,7 +22,7 @@ import msgspec
 CallKind = Literal["command", "query", "backfill"]
 #: The time of a call, the bytes and the values of its arguments, the bytes that a command logs, and the
 #: bytes of the result that a client gets.
-CallLimit = Literal["time", "bytes", "values", "changes", "result"]
+LimitName = Literal["time", "bytes", "values", "changes", "result"]
 
 #: The part of a limit above which a call is recorded.
 NEAR: Final = 0.5
@@ -84,10 +84,15 @@ class CallHealth:
         self._near_limit: Final[_Counts] = {}
         self.failures: Final[_Counts] = {}
 
-    def on_use(self, kind: CallKind, method: str, limit: CallLimit, used: float) -> None:
+    def on_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
         """Record that a call has used this part of a limit, if that is above `NEAR`."""
         if used > NEAR:
             self._count(self._near_limit, (kind, method, limit)).used = min(used, 1.0)
+
+    def correct_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
+        """Replace the part that the latest recorded call has used, because that call has gone on."""
+        if (count := self._near_limit.get((kind, method, limit))) is not None:
+            count.used = min(used, 1.0)
 
     def on_failure(self, kind: CallKind, method: str, error: BaseException) -> None:
         """Record that a call has failed, other than by a rejection."""

@@ -107,7 +107,8 @@ from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.state_machine.protocol.call_health import NEAR, CallHealth
+from mosaik.schema.calls.limit import MAX_VALUES
+from mosaik.state_machine.protocol.call_health import NEAR, CallHealth, CallKind
 from mosaik.state_machine.protocol.calls import describe_error, name_of, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -179,8 +180,8 @@ class Runner:
         self.health = CallHealth(time.monotonic)
         #: The class of the latest command that has run, which a timer or a task may have held.
         self._command_class: type = object
-        #: Checks the time limit of the latest query.
-        self._check_query: Callable[[], None] = _no_limit
+        #: The budget and the class of the latest query, and the part that it had used before its encoding.
+        self._latest_query: tuple[Budget, type, float] = Budget(), object, 0.0
         self.outside = Outside()
         self.pace = Pace()
         #: For tests: gets a query and the attributes that it modified in vain.
@@ -582,7 +583,7 @@ class Runner:
         if self.current.transaction is not None:
             return copy_value(run(self._machine, query))
         budget = self._query_budget()
-        check = self._check_query = budget.check
+        check = budget.check
         transaction = self._open(self._visible_rows(), check, is_query=True)
         transaction.revision = self.history.revision
         self.current.transaction = transaction
@@ -600,8 +601,10 @@ class Runner:
                 raise transaction.access.failure
             if self.on_modified is not None and (names := transaction.modified()):
                 self.on_modified(query, names)
+            used = 0.0
             if time.perf_counter() > budget.near_from:
-                self.health.on_use("query", name_of(type(query)), "time", budget.used())
+                self.health.on_use("query", name_of(type(query)), "time", used := budget.used())
+            self._latest_query = budget, type(query), used
             return result
         finally:
             self.current.transaction = None
@@ -613,8 +616,18 @@ class Runner:
 
     def encode_answer(self, result: Any) -> bytes:
         """Do `Internals.encode_answer`."""
-        check, self._check_query = self._check_query, _no_limit
-        return self.returned.codec.encode_within(result, check)
+        budget, query, used = self._latest_query
+        encoded = self.returned.codec.encode_within(result, budget.check)
+        if time.perf_counter() > budget.near_from:
+            record = self.health.correct_use if used > NEAR else self.health.on_use
+            record("query", name_of(query), "time", budget.used())
+        return encoded
+
+    def report_size(self, kind: CallKind, call: object, size: float, values: int) -> None:
+        """Record the ``values`` in a large call, and the part of the limit on its bytes that it takes."""
+        method = name_of(type(call))
+        self.health.on_use(kind, method, "bytes", size)
+        self.health.on_use(kind, method, "values", values / MAX_VALUES)
 
     def apply(self, effects: CommandEffects) -> None:
         """Advance the applied state by the effects of a committed command."""

@@ -57,8 +57,8 @@ from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeFailure, UpgradeReply, UpgradeRequest
 from mosaik.groups.encoded_result import EncodedAnswer
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.call_failures import report_query_failure
 from mosaik.groups.runtime.machine.kind import Leader, Obstacle, Upgrade
-from mosaik.groups.runtime.machine.query_failures import report_query_failure
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.failure import MigrationFailure, announce
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
@@ -125,9 +125,10 @@ class VersionGate:
             raise QueryOffline(message, query) from error
         except Exception as error:
             self.on_query_failed(query, error)
-            report_query_failure(self._port, self._applier.applied, query, error)
+            report_query_failure(self._port, self._applier.applied, type(query), error)
             raise
-        if self._port.call_health.failures:
+        # The result for a remote caller may still turn out to be unfit.
+        if self._port.call_health.failures and not is_remote:
             self._port.call_health.on_success("query", name_of(type(query)))
         return result
 

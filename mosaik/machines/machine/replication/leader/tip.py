@@ -17,7 +17,12 @@ from mosaik.groups.runtime.machine.versions.deferral import lacking_addition
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
+from mosaik.machines.machine.evaluation.effects import (
+    MAX_COMMAND_BYTES,
+    CommandEffects,
+    CommandStatus,
+    encode_effects,
+)
 from mosaik.machines.machine.evaluation.packs import PackRun
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
@@ -28,6 +33,7 @@ from mosaik.primitives.session_header import (
     with_effects,
     without_command,
 )
+from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import name_of, text_of
@@ -75,6 +81,7 @@ class Tip(Executor):
         self._version = applier.version
         self._applier = applier
         self._runner = runner
+        self._call_limit = runner.definition.command_limit
         self._slow = slow
         self._on_failed = on_failed
         self._defer = defer
@@ -187,6 +194,8 @@ class Tip(Executor):
         evaluated = self._runner.run(self._draft, command, context, self._budget, room)
         self._finish_run(identity, started)
         if evaluated.error is None:
+            if len(payload) > self._call_limit.light_bytes:
+                self._report_size(command, payload)
             if self._runner.health.failures:
                 self._runner.health.on_success("command", name_of(type(command)))
             return evaluated
@@ -203,6 +212,15 @@ class Tip(Executor):
         if hindrance is not None or not is_early:
             self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
+
+    def _report_size(self, command: object, payload: bytes) -> None:
+        if isinstance(command, InternalCommand):
+            return
+        try:
+            values = self._call_limit.count(payload)
+        except CodecError:  # A member with other code has counted fewer.
+            values = MAX_VALUES
+        self._runner.report_size("command", command, len(payload) / MAX_COMMAND_BYTES, values)
 
     def _run_pack(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
         """Run a pack, or none of its calls if it has stalled before or the store lists the commands."""
@@ -224,6 +242,8 @@ class Tip(Executor):
         command = self._runner.commands.admit(call)
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             raise refusal
+        if len(call) > self._call_limit.light_bytes:
+            self._report_size(command, call)
         return command
 
     def _finish_run(self, identity: Hashable, started: float) -> None:
