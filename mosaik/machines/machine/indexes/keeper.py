@@ -107,7 +107,8 @@ class IndexKeeper:
             return
         for name, index in self._scope.indexes.items():
             if (is_final or index.definition.is_unique) and self._is_due(index):
-                self._get(name)
+                if name not in self._trackers:
+                    self._get(name)  # `adopt` gives it one.
                 self._refresh(index)
         self._is_final = is_final
         if is_final and SWEEPS in self._access.rows.heads:
