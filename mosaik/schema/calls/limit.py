@@ -110,7 +110,7 @@ class CallLimit:
                 config = getattr(call, "__struct_config__", None)
                 raise self._too_many(str(config.tag) if config else "")
             if not _SCALARS.issuperset(map(type, parts)):
-                waiting += parts
+                waiting += [each for each in parts if type(each) not in _SCALARS]
 
     def _describe(self, name: str) -> str:
         calls = self._calls
