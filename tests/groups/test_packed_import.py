@@ -409,6 +409,15 @@ async def test_pack_gives_a_client_no_further_rights() -> None:
         assert len(await node.group.timers.list()) == 1
 
 
+async def test_pack_ends_before_a_call_that_cannot_be_decoded() -> None:
+    encode = CommandCodec(Depot()).encode_checked
+    pack: Any = Pack([encode(Depot.fill(1, 1)), b"\xc1", encode(Depot.fill(2, 1))])
+    Depot.runs.clear()
+    async with member(Depot()) as node, node.client(Depot()) as client:
+        assert (await client.execute(pack)).result == 1
+    assert Depot.runs == {"fill": 1}
+
+
 async def test_rejection_in_a_pack_runs_no_earlier_row_again() -> None:
     Depot.runs.clear()
     rows = [Depot.insert(1, 1) if it % 5 == 4 else Depot.fill(it, 1) for it in range(30)]

@@ -11,6 +11,9 @@ applied again. Each call still has the changes that it would have alone, and `Tr
 final. Where that would not be exact, as after a call that has set a timer, the transaction ends as that of a
 lone command does, and the next call starts another. A call that does not succeed undoes only its own writes.
 
+**Calls are decoded ahead**, a few milliseconds' worth at a time; see `read_ahead`. A call that is decoded in
+vain has had no effect, as if a member had only checked it.
+
 **The calls have no log position of their own.** One that asks for it ends the pack; see `PackedContext`.
 """
 
