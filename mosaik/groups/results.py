@@ -30,8 +30,8 @@ class Consistency(StrEnum):
     """The consistency level of a query.
 
     Attributes:
-        WEAK: Read this node's state at once. The result may be stale, but the read works without a
-            leader.
+        WEAK: Read this node's state, at once unless slow queries are waiting. The result may be stale,
+            but the read works without a leader.
         STRONG: Read linearizably (thesis §6.4). The result reflects every command that was
             acknowledged on any node before the query began.
     """

@@ -1,12 +1,15 @@
 """When a driver runs: in the next iteration of the event loop, or at a deadline."""
 
 import asyncio
+import time
 from collections.abc import Callable
 from math import inf
 from typing import Final
 
 #: The seconds for which a long piece of work runs before it yields to the event loop.
 SLICE: Final = 0.002
+#: A command or query of up to these seconds is fast. So is one that spans a single tick of a coarse clock.
+FAST: Final = max(0.005, 1.1 * time.get_clock_info("monotonic").resolution)
 
 
 class Turns:

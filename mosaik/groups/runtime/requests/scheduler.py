@@ -31,10 +31,8 @@ from math import inf
 from typing import Final, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
-from mosaik.groups.runtime.turns import SLICE
+from mosaik.groups.runtime.turns import FAST, SLICE
 
-#: A query of up to these seconds is fast. So is one that spans a single tick of a coarse clock.
-FAST: Final = max(0.005, 1.1 * time.get_clock_info("monotonic").resolution)
 #: A query of more seconds is slow. So are queries that are not fast, and take as long in close succession.
 _SLOW: Final = 0.02
 #: The most seconds that count for a query. The process may have been stopped in it.

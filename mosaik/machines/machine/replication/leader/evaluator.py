@@ -29,6 +29,7 @@ so one call has one outcome. A *deferred* command uses up neither; see
 
 **Order.** Batches wait in one queue, and are accepted in parts of one slice each. If one cannot be
 appended, the whole queue is refused, so that nothing overtakes it. The senders then retry.
+A caller with slow commands is deferred instead of overtaken; see `fairness`.
 
 **Slow commands.** A command that outlasts an election would depose one leader after the other, and never
 commit. Its `Budget` fails it earlier. That cannot interrupt a sleep or a loop that touches no row, so the
@@ -55,6 +56,7 @@ from mosaik.groups.runtime.machine.kind import Defer
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.leader.fairness import Fairness
 from mosaik.machines.machine.replication.leader.migration import Migration
 from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
 from mosaik.machines.machine.sweeps.store import count_sweeps
@@ -121,8 +123,11 @@ class Evaluator:
         self._applier = applier
         self._spawn = spawn
         slow: dict[Hashable, None] = {}
+        self._fairness = Fairness(
+            lambda: (it for batch in self._queue for it in batch.payloads), runner.commands.read
+        )
         self._new_tip = partial(
-            Tip, runner, applier, slow, on_failed, defer, traces or TraceTable()
+            Tip, runner, applier, slow, on_failed, defer, traces or TraceTable(), self._fairness
         )
         #: The cluster and the term in which this node is the leader.
         self._office: tuple[bytes, int] | None = None
@@ -177,6 +182,8 @@ class Evaluator:
         self, payloads: Sequence[bytes], reply: _ReplyHandler, *, is_forwarded: bool
     ) -> None:
         """Queue valid commands. This node must be the leader. ``reply`` is never called at once."""
+        if not self._queue:
+            self._fairness.seconds.clear()
         self._queue.append(_Batch(payloads, reply, is_forwarded))
         self.queued_commands += len(payloads)
         self._queued_bytes += sum(map(len, payloads))

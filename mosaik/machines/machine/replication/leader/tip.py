@@ -14,6 +14,7 @@ from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.kind import Defer, Hindrance
 from mosaik.groups.runtime.machine.versions.deferral import lacking_addition
+from mosaik.groups.runtime.turns import FAST
 from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -25,6 +26,7 @@ from mosaik.machines.machine.evaluation.effects import (
 )
 from mosaik.machines.machine.evaluation.packs import PackRun
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
+from mosaik.machines.machine.replication.leader.fairness import Fairness
 from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, InternalCommand
 from mosaik.primitives.session_header import (
@@ -53,6 +55,7 @@ _REFORK_BYTES: Final = 1 << 20
 _MAX_SLOW: Final = 1024
 #: The outcomes that use up no sequence number.
 _NOT_RUN: Final = (CommandStatus.TOO_NEW, CommandStatus.DEFERRED)
+_LETS_OTHERS_PASS: Final = b"its caller's earlier commands were slow, so other callers went first"
 
 #: Gets the index, the command and its exception. A command that cannot be decoded comes as its bytes.
 FailureHandler = Callable[[int, object, BaseException], None]
@@ -76,6 +79,7 @@ class Tip(Executor):
         on_failed: FailureHandler,
         defer: Defer,
         traces: TraceTable,
+        fairness: Fairness,
     ) -> None:
         super().__init__(applier.context_at(0).group, applier.sessions.fork())
         self._version = applier.version
@@ -86,6 +90,7 @@ class Tip(Executor):
         self._on_failed = on_failed
         self._defer = defer
         self._traces = traces
+        self._fairness = fairness
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
         self._pool: Final = runner.rows.pool
@@ -154,7 +159,14 @@ class Tip(Executor):
             (run.session, run.sequence + at) for run in self._runs for at in range(run.count)
         )
         for command, context in zip(commands, self._contexts(entries), strict=True):
-            effects, logged, _ = isolated(evaluate, command, context, next(numbers, None))
+            number, started = next(numbers, None), time.monotonic()
+            if number and self._fairness.seconds and self._fairness.must_defer(number[0]):
+                effects, logged, _ = _without_changes(CommandStatus.DEFERRED, _LETS_OTHERS_PASS)
+            else:
+                effects, logged, _ = isolated(evaluate, command, context, number)
+            seconds = time.monotonic() - started
+            if seconds > FAST and number and not command.startswith(PACK_PREFIX):
+                self._fairness.charge(number[0], seconds)  # An import limits its own packs.
             if effects.status is CommandStatus.FAILED:
                 self._key = b""
             self._effects[context.cursor.index] = logged

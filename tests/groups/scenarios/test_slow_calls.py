@@ -1,0 +1,327 @@
+"""Slow queries and commands hold up neither writes nor other callers. The tests count the calls that ran."""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, NamedTuple
+
+import pytest
+
+from mosaik import Client, ConsensusConfig, Group, GroupKey, Machine, Network, command, query
+from mosaik.client.dispatcher import Dispatcher
+from mosaik.errors import QueryOffline
+from mosaik.groups.clients.connection import ClientConnection
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.groups.runtime.requests.scheduler import QueryScheduler
+from mosaik.machines import Counter
+from mosaik.machines.machine.replication.leader.fairness import Fairness
+from mosaik.transport import MemoryHub
+from tests.client.member import ALONE, KEY
+from tests.planting import Change, edits, returns, skips
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow_variants
+
+SLOW = 0.1
+#: The label of each slow call that has run. The caller chooses it.
+ran: list[str] = []
+
+
+def take_long(label: str) -> None:
+    time.sleep(SLOW)
+    ran.append(label)
+
+
+class Meter(Machine, name="meter"):
+    total: int = 0
+
+    @command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+    @command
+    def crunch(self, label: str) -> int:
+        take_long(label)
+        return self.add()
+
+    @query
+    def value(self) -> int:
+        return self.total
+
+    @query
+    def report(self, label: str) -> int:
+        take_long(label)
+        return self.total
+
+
+class SlowCounter(Counter):
+    def query(self, query: Any) -> Any:
+        take_long("")
+        return super().query(query)
+
+
+class Trio(NamedTuple):
+    """Three members, with the leader first, and a function that connects a client."""
+
+    groups: list[Group[Any, Any, Any]]
+    networks: list[Network]
+    connect: Callable[[], Awaitable[Client[Any, Any, Any]]]
+
+    async def caller(self, kind: str) -> Any:
+        return await self.connect() if kind == "client" else self.groups[kind == "follower"]
+
+
+@asynccontextmanager
+async def trio(machine: Callable[[], Any] = Meter, **settings: Any) -> AsyncGenerator[Trio]:
+    """Run a group, and check at the end that it has had no election."""
+    hub, members = MemoryHub(), dict[Group[Any, Any, Any], Network]()
+    config = ConsensusConfig(
+        bootstrap_expect=3,
+        bootstrap_delay=0,
+        heartbeat_interval=0.1,
+        election_timeout=1,
+        **({"query_timeout": 60} | settings),
+    )
+    async with AsyncExitStack() as stack:
+        for _ in range(3):
+            network = Network("app", transport=hub.bind, bootstrap=[*hub.listening])
+            await stack.enter_async_context(network)
+            builder = network.groups().with_key(KEY).with_consensus_config(config)
+            members[builder.with_state_machine(machine()).join()] = network
+        for group in members:
+            await group.when().online()
+        groups = sorted(members, key=lambda each: not each.is_leader)
+
+        async def connect() -> Client[Any, Any, Any]:
+            addresses = members[groups[0]].addresses
+            client = Client(
+                "app", bootstrap=addresses, key=KEY, machine=machine(), transport=hub.bind
+            )
+            return await stack.enter_async_context(client)
+
+        ran.clear()
+        term = groups[0].log_position.term
+        yield Trio(groups, [members[each] for each in groups], connect)
+        assert groups[0].is_leader
+        assert groups[0].log_position.term == term
+
+
+async def waited_for(start: Callable[[], Awaitable[object]]) -> int:
+    """Return how many slow calls have run during a call."""
+    before = len(ran)
+    await start()
+    return len(ran) - before
+
+
+async def abandon(calls: Sequence[asyncio.Future[Any]]) -> None:
+    for call in calls:
+        call.cancel()
+    await asyncio.gather(*calls, return_exceptions=True)
+
+
+@pytest.mark.parametrize("writer_kind", ["client", "leader", "follower"])
+@pytest.mark.parametrize("reader_kind", ["client", "leader", "follower"])
+@pytest.mark.parametrize("way", ["strong", "weak", "leased"])
+async def test_write_waits_for_at_most_two_slow_queries(
+    way: str, reader_kind: str, writer_kind: str
+) -> None:
+    async with trio(read_lease=0.5 if way == "leased" else 0) as group:
+        reader, writer = await group.caller(reader_kind), await group.caller(writer_kind)
+        await writer.execute(Meter.add())
+        assert await reader.query(Meter.value()) == 1
+        consistency = "weak" if way == "weak" else "strong"
+        reports = [reader.query(Meter.report(""), consistency) for _ in range(12)]
+        assert len(ran) <= 1
+        for count in (1, 4):
+            await until(lambda count=count: len(ran) >= count)
+            assert await waited_for(lambda: writer.execute(Meter.add())) <= 2
+        totals = await asyncio.gather(*reports)
+        assert (totals[0], totals[-1]) == (1, 3)
+
+
+async def test_write_passes_the_slow_queries_of_a_plain_state_machine() -> None:
+    async with trio(SlowCounter) as group:
+        client = await group.connect()
+        values = [each.query(Counter.Value()) for each in (client, *group.groups) for _ in range(5)]
+        await until(lambda: bool(ran))
+        assert await waited_for(lambda: client.execute(Counter.Increment(1))) <= 2
+        await abandon(values)
+
+
+async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop() -> None:
+    async with trio() as group, AsyncExitStack() as stack:
+        others: list[Group[Any, Any, Any]] = []
+        for number in range(4):
+            key = GroupKey.from_secret(f"the key of another group, {number}")
+            builder = group.networks[0].groups().with_key(key).with_state_machine(Meter())
+            others.append(
+                await stack.enter_async_context(builder.with_consensus_config(ALONE).join())
+            )
+            await others[-1].execute(Meter.add())
+        reports = [other.query(Meter.report("")) for other in others for _ in range(5)]
+        await until(lambda: bool(ran))
+        assert await waited_for(lambda: group.groups[0].execute(Meter.add())) <= 2
+        await abandon(reports)
+
+
+async def test_callers_take_turns_and_fast_methods_pass_all_slow_ones() -> None:
+    async with trio() as group:
+        callers = {"a": await group.connect(), "b": await group.connect(), "c": group.groups[0]}
+        reports = [it.query(Meter.report(label)) for label, it in callers.items() for _ in range(8)]
+        await until(lambda: len(ran) >= 8)
+        assert set(ran[2:5]) == set(ran[5:8]) == {"a", "b", "c"}
+        for caller in (callers["a"], callers["c"], await group.connect()):
+            assert await waited_for(lambda it=caller: it.query(Meter.value())) <= 2  # type: ignore[misc]
+        await abandon(reports)
+
+
+async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones() -> None:
+    async with trio() as group:
+        waits, acknowledged = list[int](), 0
+
+        async def write() -> None:
+            nonlocal acknowledged
+            while True:
+                waits.append(await waited_for(lambda: group.groups[1].execute(Meter.add())))
+                acknowledged += 1
+
+        async def read(reader: Any) -> None:
+            for _ in range(2):
+                least = acknowledged
+                assert await reader.query(Meter.report("")) >= least
+
+        readers = [await group.connect(), group.groups[2]]
+        writer = asyncio.create_task(write())
+        await asyncio.gather(*map(read, readers))
+        await abandon([writer])
+        assert acknowledged >= 2
+        assert max(waits) <= 2
+
+
+@pytest.mark.parametrize(
+    ("kind", "ending"),
+    [
+        ("client", "timeout"),
+        ("client", "cancel"),
+        ("client", "close"),
+        ("leader", "timeout"),
+        ("leader", "cancel"),
+    ],
+)
+async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, ending: str) -> None:
+    has_timeout = ending == "timeout"
+    async with trio(query_timeout=0.35 if has_timeout else 60) as group:
+        reader = await group.caller(kind)
+        options = {"timeout": 0.35} if has_timeout and kind == "client" else {}
+        reports = [reader.query(Meter.report(""), **options) for _ in range(40)]
+        await until(lambda: bool(ran))
+        if ending == "cancel":
+            await abandon(reports)
+        elif ending == "close":
+            await reader.close()
+        outcomes = await asyncio.gather(*reports, return_exceptions=True)
+        assert ending == "cancel" or isinstance(outcomes[-1], QueryOffline)
+        await asyncio.sleep(30 * SLOW)
+        assert len(ran) <= 8
+        assert not group.groups[0]._running.requests._reads._waiting
+        assert not group.groups[0]._running.requests._reads._scheduler.is_contended
+        if kind == "client" and ending != "close":
+            assert not reader._dispatcher()._sent
+            assert not reader._dispatcher().is_waiting()
+
+
+async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored() -> None:
+    async with trio() as group:
+        follower = group.groups[1]
+        reads = follower._running.requests._reads
+        reports = [follower.query(Meter.report(""), "weak") for _ in range(3)]  # type: ignore[call-overload]
+        await until(lambda: len(reads._deferred) == 2)
+        reads.is_suspended = True
+        await asyncio.sleep(10 * SLOW)
+        assert len(ran) == 1
+        follower._running.requests.on_state_replaced()
+        assert await asyncio.gather(*reports) == [0, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("slow_kind", "other_kind"),
+    [("client", "client"), ("leader", "client"), ("follower", "leader"), ("client", "follower")],
+)
+async def test_write_passes_the_slow_commands_of_another_caller(
+    slow_kind: str, other_kind: str
+) -> None:
+    async with trio() as group:
+        slow, other = await group.caller(slow_kind), await group.caller(other_kind)
+        await other.execute(Meter.add())
+        labels = [str(number) for number in range(12)]
+        crunches = [slow.execute(Meter.crunch(label)) for label in labels]
+        for count in (1, 5):
+            await until(lambda count=count: len(ran) >= count)
+            assert await waited_for(lambda: other.execute(Meter.add())) <= 3
+            assert await waited_for(lambda: other.query(Meter.value())) <= 3
+        await asyncio.gather(*crunches)
+        assert ran == labels
+        assert await other.query(Meter.value()) == 15
+
+
+async def test_slow_commands_of_a_lone_caller_are_logged_once() -> None:
+    async with trio() as group:
+        leader = group.groups[0]
+        first = await leader.execute(Meter.add())
+        crunches = [leader.execute(Meter.crunch("")) for _ in range(3)]
+        assert await asyncio.gather(*crunches) == [first + 1, first + 2, first + 3]
+
+
+async def test_slow_commands_keep_their_place_before_a_fed_one() -> None:
+    async with trio() as group:
+        leader = group.groups[0]
+        await leader.execute(Meter.add())
+        crunches = [leader.execute(Meter.crunch("")) for _ in range(3)]
+        fed = leader.feed(Meter.add())
+        await group.groups[1].execute(Meter.add())
+        outcomes = await asyncio.gather(*crunches, return_exceptions=True)
+        assert isinstance(outcomes[-1], int)
+        assert outcomes[-1] < await fed
+
+
+BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
+    "no query is slow": (
+        skips(QueryScheduler.record),
+        lambda: test_write_waits_for_at_most_two_slow_queries("strong", "client", "client"),
+    ),
+    "callers do not rotate": (
+        edits(QueryScheduler._end_rest, "rest.caller in self._waiting", "False"),
+        test_callers_take_turns_and_fast_methods_pass_all_slow_ones,
+    ),
+    "the client does not cancel": (
+        skips(Dispatcher.cancel_abandoned),
+        lambda: test_queries_do_not_run_once_their_caller_has_given_up("client", "timeout"),
+    ),
+    "the member ignores it": (
+        skips(ClientConnection._cancel_queries),
+        lambda: test_queries_do_not_run_once_their_caller_has_given_up("client", "cancel"),
+    ),
+    "a turn ignores a restore": (
+        edits(ReadQueue._take_turn, " or self.is_suspended", ""),
+        test_query_does_not_take_its_turn_on_a_state_that_is_being_restored,
+    ),
+    "a fed command overtakes": (
+        returns(Fairness._may_be_fed, False),
+        test_slow_commands_keep_their_place_before_a_fed_one,
+    ),
+    "no command is deferred": (
+        returns(Fairness.must_defer, False),
+        lambda: test_write_passes_the_slow_commands_of_another_caller("client", "client"),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+async def test_planted_bug_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    change, check = BUGS[name]
+    change.plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await check()
