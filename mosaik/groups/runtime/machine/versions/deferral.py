@@ -9,7 +9,7 @@ with better code can lead, or because the group records the new schema once ever
 A deferred command is logged without effects, and uses up neither its sequence number nor its key. Its sender
 repeats it until its timeout, as it does after a change of leader. That sender holds its later commands back
 meanwhile, and other senders do not wait. A command without a session has no sender that would repeat
-it, so it cannot be deferred.
+it, so it cannot be deferred. The leader also defers slow commands in this way, to let other callers pass.
 
 A query that has begun to read an index which is not built is deferred too, by the member that runs it. That
 member's `ReadQueue`, or the client, repeats it until its timeout. No other call waits for it. A client moves
