@@ -4,11 +4,22 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Any, NamedTuple
 
 import pytest
 
-from mosaik import Client, ConsensusConfig, Group, GroupKey, Machine, Network, command, query
+from mosaik import (
+    Client,
+    ConsensusConfig,
+    Consistency,
+    Group,
+    GroupKey,
+    Machine,
+    Network,
+    command,
+    query,
+)
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import QueryOffline
 from mosaik.groups.clients.connection import ClientConnection
@@ -74,7 +85,9 @@ class Trio(NamedTuple):
 
 
 @asynccontextmanager
-async def trio(machine: Callable[[], Any] = Meter, **settings: Any) -> AsyncGenerator[Trio]:
+async def trio(
+    machine: Callable[[], Any] = Meter, *, query_timeout: float = 60, read_lease: float = 0
+) -> AsyncGenerator[Trio]:
     """Run a group, and check at the end that it has had no election."""
     hub, members = MemoryHub(), dict[Group[Any, Any, Any], Network]()
     config = ConsensusConfig(
@@ -82,7 +95,8 @@ async def trio(machine: Callable[[], Any] = Meter, **settings: Any) -> AsyncGene
         bootstrap_delay=0,
         heartbeat_interval=0.1,
         election_timeout=1,
-        **({"query_timeout": 60} | settings),
+        query_timeout=query_timeout,
+        read_lease=read_lease,
     )
     async with AsyncExitStack() as stack:
         for _ in range(3):
@@ -106,6 +120,10 @@ async def trio(machine: Callable[[], Any] = Meter, **settings: Any) -> AsyncGene
         yield Trio(groups, [members[each] for each in groups], connect)
         assert groups[0].is_leader
         assert groups[0].log_position.term == term
+
+
+async def until_ran(count: int) -> None:
+    await until(lambda: len(ran) >= count)
 
 
 async def waited_for(start: Callable[[], Awaitable[object]]) -> int:
@@ -135,7 +153,7 @@ async def test_write_waits_for_at_most_two_slow_queries(
         reports = [reader.query(Meter.report(""), consistency) for _ in range(12)]
         assert len(ran) <= 1
         for count in (1, 4):
-            await until(lambda count=count: len(ran) >= count)
+            await until_ran(count)
             assert await waited_for(lambda: writer.execute(Meter.add())) <= 2
         totals = await asyncio.gather(*reports)
         assert (totals[0], totals[-1]) == (1, 3)
@@ -145,7 +163,7 @@ async def test_write_passes_the_slow_queries_of_a_plain_state_machine() -> None:
     async with trio(SlowCounter) as group:
         client = await group.connect()
         values = [each.query(Counter.Value()) for each in (client, *group.groups) for _ in range(5)]
-        await until(lambda: bool(ran))
+        await until_ran(1)
         assert await waited_for(lambda: client.execute(Counter.Increment(1))) <= 2
         await abandon(values)
 
@@ -161,19 +179,23 @@ async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop() -> No
             )
             await others[-1].execute(Meter.add())
         reports = [other.query(Meter.report("")) for other in others for _ in range(5)]
-        await until(lambda: bool(ran))
+        await until_ran(1)
         assert await waited_for(lambda: group.groups[0].execute(Meter.add())) <= 2
         await abandon(reports)
 
 
 async def test_callers_take_turns_and_fast_methods_pass_all_slow_ones() -> None:
     async with trio() as group:
-        callers = {"a": await group.connect(), "b": await group.connect(), "c": group.groups[0]}
+        callers: dict[str, Any] = {
+            "a": await group.connect(),
+            "b": await group.connect(),
+            "c": group.groups[0],
+        }
         reports = [it.query(Meter.report(label)) for label, it in callers.items() for _ in range(8)]
-        await until(lambda: len(ran) >= 8)
+        await until_ran(8)
         assert set(ran[2:5]) == set(ran[5:8]) == {"a", "b", "c"}
         for caller in (callers["a"], callers["c"], await group.connect()):
-            assert await waited_for(lambda it=caller: it.query(Meter.value())) <= 2  # type: ignore[misc]
+            assert await waited_for(partial(caller.query, Meter.value())) <= 2
         await abandon(reports)
 
 
@@ -216,7 +238,7 @@ async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, endi
         reader = await group.caller(kind)
         options = {"timeout": 0.35} if has_timeout and kind == "client" else {}
         reports = [reader.query(Meter.report(""), **options) for _ in range(40)]
-        await until(lambda: bool(ran))
+        await until_ran(1)
         if ending == "cancel":
             await abandon(reports)
         elif ending == "close":
@@ -236,7 +258,7 @@ async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored() 
     async with trio() as group:
         follower = group.groups[1]
         reads = follower._running.requests._reads
-        reports = [follower.query(Meter.report(""), "weak") for _ in range(3)]  # type: ignore[call-overload]
+        reports = [follower.query(Meter.report(""), Consistency.WEAK) for _ in range(3)]
         await until(lambda: len(reads._deferred) == 2)
         reads.is_suspended = True
         await asyncio.sleep(10 * SLOW)
@@ -258,7 +280,7 @@ async def test_write_passes_the_slow_commands_of_another_caller(
         labels = [str(number) for number in range(12)]
         crunches = [slow.execute(Meter.crunch(label)) for label in labels]
         for count in (1, 5):
-            await until(lambda count=count: len(ran) >= count)
+            await until_ran(count)
             assert await waited_for(lambda: other.execute(Meter.add())) <= 3
             assert await waited_for(lambda: other.query(Meter.value())) <= 3
         await asyncio.gather(*crunches)

@@ -20,20 +20,19 @@ class Writer:
         return self._progress(self.pauses)
 
 
-@pytest.mark.parametrize(
-    ("progress", "first", "later"),
-    [
-        (lambda n: WriteProgress(0, 0, False), 1, 1),
-        (lambda n: WriteProgress(n, n, False), 2, 10),
-        (lambda n: WriteProgress(n + 1, n, True), 2, 10),
-        (lambda n: WriteProgress(1, int(n >= 12), n < 12), 12, 12),
-        (lambda n: WriteProgress(1, 0, True), 20, 20),
-    ],
-    ids=["idle", "brief writes", "steady writes", "another member is busy", "no quorum"],
-)
-async def test_rest_lasts_while_writes_need_it_but_always_ends(
-    progress: Callable[[int], WriteProgress], first: int, later: int
-) -> None:
+#: The progress, and the pauses of the first and of a later rest.
+RESTS: dict[str, tuple[Callable[[int], WriteProgress], int, int]] = {
+    "idle": (lambda n: WriteProgress(0, 0, False), 1, 1),
+    "brief writes": (lambda n: WriteProgress(n, n, False), 2, 10),
+    "steady writes": (lambda n: WriteProgress(n + 1, n, True), 2, 10),
+    "another member is busy": (lambda n: WriteProgress(1, int(n >= 12), n < 12), 12, 12),
+    "no quorum": (lambda n: WriteProgress(1, 0, True), 20, 20),
+}
+
+
+@pytest.mark.parametrize("load", RESTS)
+async def test_rest_lasts_while_writes_need_it_but_always_ends(load: str) -> None:
+    progress, first, later = RESTS[load]
     scheduler, writer, done = QueryScheduler(), Writer(progress), asyncio.Event()
     scheduler.writers.add(writer)
     rests: list[int] = []
