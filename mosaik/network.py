@@ -278,6 +278,7 @@ class Network:
                 rows,
                 self.config.backup,
             )
+            running.roster.resources.start()
         return running.groups
 
     def streams(self) -> Streams:

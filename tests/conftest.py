@@ -106,6 +106,14 @@ def choose_clock(request: pytest.FixtureRequest) -> Generator[None]:
         yield
 
 
+@pytest.fixture(autouse=True, scope="session")
+def tolerate_full_computer() -> Generator[None]:
+    """Keep a computer that has a few gigabytes left from giving every node in this process a problem."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("mosaik.groups.status.resources.MAX_MARGIN", 128 << 20)
+        yield
+
+
 def is_simulation(item: pytest.Item) -> bool:
     return any(item.path == ROOT / path for path in SIMULATIONS)
 

@@ -22,6 +22,7 @@ x-node: &node
     MOSAIK_CONSENSUS__BOOTSTRAP_EXPECT: "3"
   depends_on:
     key: {condition: service_completed_successfully}
+  mem_limit: 512m  # A KeyValue store gets a quota that fits this: 96 MiB.
   restart: unless-stopped
   stop_grace_period: 60s  # A web server may take 30 s, and then a leader waits 8 s for its tasks.
 

@@ -101,6 +101,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           # No CPU limit, because a throttled leader misses heartbeats. The state must fit in memory.
+          # A KeyValue store gets a quota that fits the limit: 96 MiB.
           resources:
             requests: {cpu: 500m, memory: 512Mi}
             limits: {memory: 512Mi}

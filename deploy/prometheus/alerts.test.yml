@@ -245,6 +245,84 @@ tests:
               summary: "The loss of one zone would stop a group on a"
               description: "`mosaik status` names the zone. Run members that may vote in three zones."
 
+  - name: MosaikMemoryLow
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="memory_low",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="memory_low",severity="warning"}'
+        values: 0+0x38 1 1 1
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikMemoryLow
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: memory_low, severity: warning}
+            exp_annotations:
+              summary: "a is running out of memory"
+              description: "Give it more memory before the system kills it, or delete data; see Memory is low in the runbook."
+
+  - name: MosaikDiskLow
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="disk_low",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="disk_low",severity="warning"}'
+        values: 0+0x38 1 1 1
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikDiskLow
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: disk_low, severity: warning}
+            exp_annotations:
+              summary: "a is running out of disk space"
+              description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+
+  - name: MosaikDiskFillingUp
+    interval: 5m
+    input_series:
+      # Full in 34 hours, while 80% are still free.
+      - series: 'mosaik_disk_available_bytes{job="mosaik",instance="a",volume="/data"}'
+        values: 10000-20x100
+      - series: 'mosaik_disk_snapshot_bytes{job="mosaik",instance="a",volume="/data"}'
+        values: 0+0x100
+      # Full in 75 hours, but without room for a snapshot in 42.
+      - series: 'mosaik_disk_available_bytes{job="mosaik",instance="b",volume="/data"}'
+        values: 10000-10x100
+      - series: 'mosaik_disk_snapshot_bytes{job="mosaik",instance="b",volume="/data"}'
+        values: 4000+0x100
+      # The same without a snapshot.
+      - series: 'mosaik_disk_available_bytes{job="mosaik",instance="c",volume="/data"}'
+        values: 10000-10x100
+      - series: 'mosaik_disk_snapshot_bytes{job="mosaik",instance="c",volume="/data"}'
+        values: 0+0x100
+      # A log that is pruned every hour.
+      - series: 'mosaik_disk_available_bytes{job="mosaik",instance="d",volume="/data"}'
+        values: "3000-50x11 3000-50x11 3000-50x11 3000-50x11 3000-50x11 3000-50x11 3000-50x11 3000-50x11 3000-50x11"
+      - series: 'mosaik_disk_snapshot_bytes{job="mosaik",instance="d",volume="/data"}'
+        values: 500+0x100
+      # One large import, three hours ago.
+      - series: 'mosaik_disk_available_bytes{job="mosaik",instance="e",volume="/data"}'
+        values: 10000+0x59 4000+0x40
+      - series: 'mosaik_disk_snapshot_bytes{job="mosaik",instance="e",volume="/data"}'
+        values: 0+0x100
+      # A new node that has grown for two hours.
+      - series: 'mosaik_disk_available_bytes{job="mosaik",instance="f",volume="/data"}'
+        values: _x72 10000-100x28
+      - series: 'mosaik_disk_snapshot_bytes{job="mosaik",instance="f",volume="/data"}'
+        values: 0+0x100
+    alert_rule_test:
+      - eval_time: 8h
+        alertname: MosaikDiskFillingUp
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, volume: /data, severity: warning}
+            exp_annotations:
+              summary: "/data on a will be full within two days"
+              description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+          - exp_labels: {job: mosaik, instance: b, volume: /data, severity: warning}
+            exp_annotations:
+              summary: "/data on b will be full within two days"
+              description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+
   - name: MosaikQuotaReached
     interval: 15s
     input_series:

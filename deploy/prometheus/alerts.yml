@@ -136,6 +136,38 @@ groups:
           summary: "The loss of one zone would stop a group on {{ $labels.instance }}"
           description: "`mosaik status` names the zone. Run members that may vote in three zones."
 
+      - alert: MosaikMemoryLow
+        expr: mosaik_problems{code="memory_low"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is running out of memory"
+          description: "Give it more memory before the system kills it, or delete data; see Memory is low in the runbook."
+
+      - alert: MosaikDiskLow
+        expr: mosaik_problems{code="disk_low"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is running out of disk space"
+          description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+
+      # The log grows and is pruned in turns, so this follows the trend of six hours. The second condition
+      # waits for five hours of samples, and the third ends the alert once the growth has stopped.
+      - alert: MosaikDiskFillingUp
+        expr: |
+          predict_linear(mosaik_disk_available_bytes[6h], 48 * 3600) < mosaik_disk_snapshot_bytes
+            and mosaik_disk_available_bytes offset 5h
+            and min_over_time(mosaik_disk_available_bytes[1h]) < min_over_time(mosaik_disk_available_bytes[1h] offset 1h)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.volume }} on {{ $labels.instance }} will be full within two days"
+          description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+
       - alert: MosaikQuotaReached
         expr: mosaik_problems{code="quota_reached"} > 0
         labels:

@@ -1,15 +1,38 @@
-"""The space that files take, and the errors of a full disk. `shutil.disk_usage` gives the free space."""
+"""The space that files take and that a volume has left, and the errors of a full disk."""
 
 import errno
 import os
+import shutil
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 #: True if a file must be as long as its memory map.
 MAPS_EXTEND_FILES: Final[bool] = os.name == "nt"
 #: ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL and ERROR_DISK_QUOTA_EXCEEDED.
 _WINDOWS_FULL: Final = (39, 112, 1295)
+
+
+class Volume(NamedTuple):
+    """The bytes and inodes of a volume that this user may have in all, and has left. 0 is unknown."""
+
+    device: int
+    size: int
+    available: int
+    inodes: int = 0
+    available_inodes: int = 0
+
+
+def measure_volume(directory: Path) -> Volume:
+    """Return the volume that holds a directory, or will once it is created."""
+    existing = next((each for each in (directory, *directory.parents) if each.exists()), directory)
+    space = shutil.disk_usage(existing)
+    volume = Volume(existing.stat().st_dev, space.used + space.free, space.free)
+    if sys.platform == "win32":
+        return volume
+    else:
+        counts = os.statvfs(existing)
+        return volume._replace(inodes=counts.f_files, available_inodes=counts.f_favail)
 
 
 def allocated_size(path: Path) -> int:

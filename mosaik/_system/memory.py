@@ -1,41 +1,125 @@
-"""How much memory this process has and may have. Where the system does not say, the result is None."""
+"""How much memory this process has and may have.
+
+Several limits can apply at once, and each has other users: the machine's memory, the limit of each control
+group from the process's own up to the root, and the limit on its address space. Page cache does not count as
+used, because the kernel reclaims it before it kills a process. Swap does not count as available.
+
+The functions read small files of the kernel. Only Linux has them.
+"""
 
 import mmap
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
-from pathlib import Path
-from typing import Final
+from pathlib import Path, PurePosixPath
+from typing import Final, Literal, NamedTuple
 
-_CGROUPS: Final = Path("/sys/fs/cgroup")
-#: The file with the limit, by the controller's name. That is empty in version 2.
-_LIMIT_FILES: Final = {"": "memory.max", "memory": "memory.limit_in_bytes"}
+_PROC: Final = Path("/proc")
+#: What a file that is missing, or has an unexpected form, raises.
+_UNREADABLE: Final = (OSError, ValueError, LookupError)
+
+
+class MemoryLimit(NamedTuple):
+    """One limit in bytes, and the bytes in use by all that share it. `used` is None if it is unknown."""
+
+    name: Literal["machine", "control group", "address space"]
+    size: int
+    used: int | None
 
 
 def resident_bytes() -> int | None:
     """Return the resident size of this process, on Linux."""
-    with suppress(OSError):
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
+    return _own_size(column=1)
+
+
+def memory_limits() -> list[MemoryLimit]:
+    """Return the limits that apply to this process now."""
+    if sys.platform == "win32":
+        return []
+    else:
+        import resource
+
+        limits: list[MemoryLimit] = []
+        with suppress(*_UNREADABLE):
+            physical = os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE
+            available = _read_counters(_PROC / "meminfo").get("MemAvailable:")
+            used = None if available is None else max(0, physical - 1024 * available)
+            limits.append(MemoryLimit("machine", physical, used))
+            limits.extend(_cgroup_limits(below=physical))
+        address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
+        if address_space != resource.RLIM_INFINITY:
+            limits.append(MemoryLimit("address space", address_space, _own_size(column=0)))
+        return limits
+
+
+def _own_size(column: int) -> int | None:
+    with suppress(*_UNREADABLE):
+        return int((_PROC / "self/statm").read_bytes().split()[column]) * mmap.PAGESIZE
     return None
 
 
-@cache
-def memory_limit() -> int | None:
-    """Return the bytes of physical memory, or the lowest limit of this process's control groups."""
-    limits: list[int] = []
-    if sys.platform != "win32":
-        with suppress(OSError, ValueError):
-            limits.append(os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE)
-            limits.extend(_cgroup_limits(Path("/proc/self/cgroup").read_text("utf-8")))
-    return min(limits, default=None)
+def _read_counters(path: Path) -> dict[str, int]:
+    """Return the numbers of a file with a name and a number in each line, or none if it is unreadable."""
+    with suppress(*_UNREADABLE):
+        rows = map(str.split, path.read_text("utf-8").splitlines())
+        return {row[0]: int(row[1]) for row in rows}
+    return {}
 
 
-def _cgroup_limits(memberships: str) -> Iterator[int]:
-    for line in memberships.splitlines():
-        _, controller, name = line.split(":", 2)
-        own = Path(name.lstrip("/"))
-        for group in (own, *own.parents) if controller in _LIMIT_FILES else ():
-            with suppress(OSError, ValueError):  # Without a limit, it reads "max".
-                yield int((_CGROUPS / controller / group / _LIMIT_FILES[controller]).read_bytes())
+def _cgroup_limits(below: int) -> Iterator[MemoryLimit]:
+    version, directories = _find_cgroups()
+    read = _read_version_1 if version == 1 else _read_version_2
+    for directory in directories:
+        with suppress(*_UNREADABLE):
+            size, used = read(directory)
+            if size < below:
+                yield MemoryLimit("control group", size, resident_bytes() if used is None else used)
+
+
+def _find_cgroups() -> tuple[int, list[Path]]:
+    """Return the version of the memory controller, and this process's group with its visible ancestors."""
+    lines = os.fsdecode((_PROC / "self/cgroup").read_bytes()).splitlines()
+    groups = {
+        controller: PurePosixPath(group)
+        for _, controllers, group in (line.split(":", 2) for line in lines)
+        for controller in controllers.split(",")
+    }
+    version, own = (1, groups["memory"]) if "memory" in groups else (2, groups[""])
+    directories: list[Path] = []
+    for line in os.fsdecode((_PROC / "self/mountinfo").read_bytes()).splitlines():
+        if " - cgroup" not in line:
+            continue
+        _, _, _, root, mount, *_, kind, _, options = line.split()
+        has_controller = kind == "cgroup2" if version == 2 else "memory" in options.split(",")
+        if has_controller:
+            # A container sees only its own part of the tree, which may have another name inside.
+            inner = own.relative_to(root) if own.is_relative_to(root) else PurePosixPath()
+            directories = [Path(mount, each) for each in (inner, *inner.parents)]
+    return version, directories
+
+
+def _read_version_1(directory: Path) -> tuple[int, int | None]:
+    """Return a group's limit, which may be that of a hidden ancestor, and what it cannot reclaim."""
+    size = int((directory / "memory.limit_in_bytes").read_bytes())
+    counters = _read_counters(directory / "memory.stat")
+    size = min(size, counters.get("hierarchical_memory_limit", size))
+    if "total_rss" not in counters:
+        return size, None
+    return size, counters["total_rss"] + counters.get("total_shmem", 0)
+
+
+def _read_version_2(directory: Path) -> tuple[int, int | None]:
+    """Return a group's limit, or the use from which it is throttled, and what it cannot reclaim.
+
+    Raise `ValueError` if it has neither.
+    """
+    files = [directory / "memory.max", directory / "memory.high"]
+    texts = [each.read_bytes().strip() for each in files if each.exists()]
+    size = min(int(text) for text in texts if text != b"max")
+    counters = _read_counters(directory / "memory.stat")
+    if not counters:
+        return size, None
+    caches = ("active_file", "inactive_file", "slab_reclaimable")
+    reclaimable = sum(counters.get(name, 0) for name in caches)
+    return size, max(0, int((directory / "memory.current").read_bytes()) - reclaimable)

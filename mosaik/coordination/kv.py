@@ -224,7 +224,10 @@ class KV:
         return await query(self._target, GetUsage())
 
     async def set_quota(self, max_bytes: int) -> None:
-        """Set the size from which the store refuses to grow, on all members. 0 removes the limit."""
+        """Set the size from which the store refuses to grow, on all members. 0 returns to the default.
+
+        ``mosaik node`` fits the default to the members' memory. Embedded members have none.
+        """
         await execute(self._target, SetQuota(max_bytes))
 
     async def set_history(

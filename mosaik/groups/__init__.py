@@ -64,6 +64,7 @@ if TYPE_CHECKING:
         LogReport,
         MemberReport,
         Problem,
+        ResourceReport,
         SnapshotReport,
         TransferReport,
     )
@@ -77,6 +78,7 @@ __all__ = [
     "ActivityReport",
     "AttributeSize",
     "ExpiryReport",
+    "ResourceReport",
     "Counters",
     "EventReport",
     "Histogram",
@@ -144,6 +146,7 @@ _HOMES = {
     "Credential": "mosaik.groups.credential",
     "EventReport": "mosaik.groups.status",
     "ExpiryReport": "mosaik.groups.status",
+    "ResourceReport": "mosaik.groups.status",
     "Group": "mosaik.groups.group",
     "GroupConfig": "mosaik.groups.config",
     "GroupKey": "mosaik.groups.key",

@@ -251,6 +251,7 @@ class Groups:
             await asyncio.gather(*(closing.close(each, reason) for each in self._active.values()))
         finally:
             self._acceptor.close()
+            await self._roster.resources.close()
         await self._acceptor.wait_closed()
         await self._clients.close()
 

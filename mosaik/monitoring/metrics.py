@@ -45,6 +45,8 @@ _TIMEOUT: Final = 2.0
 _MAX_MEMBERS: Final = 32
 #: The most combinations of stream and role that get series.
 _MAX_STREAMS: Final = 256
+#: The most volumes and LMDB maps that get series.
+_MAX_VOLUMES: Final = 100
 _ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")
 
 #: The value of a metric for each combination of its labels.
@@ -129,6 +131,18 @@ _BACKUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[BackupReport], float]]]]
     ),
 }
 
+#: The gauges of memory and disks: their help, the kinds of resource that they show, and the field.
+_RESOURCE_GAUGES: Final = {
+    "memory_limit_bytes": ("The memory limit with the least left.", {"memory"}, "size"),
+    "memory_available_bytes": ("What is left of it.", {"memory"}, "available"),
+    "memory_snapshot_bytes": ("What snapshots may need of that.", {"memory"}, "snapshot_room"),
+    "disk_size_bytes": ("The size of a volume or an LMDB map.", {"disk", "map"}, "size"),
+    "disk_available_bytes": ("What is left of it.", {"disk", "map"}, "available"),
+    "disk_snapshot_bytes": ("What snapshots may need of that.", {"disk", "map"}, "snapshot_room"),
+    "disk_inodes": ("The inodes of a volume.", {"inodes"}, "size"),
+    "disk_inodes_available": ("Those that are left.", {"inodes"}, "available"),
+}
+
 #: The counters without labels, by the name of their field in the node's activity.
 _COUNTERS: Final = {
     "entries_applied": "Log entries applied.",
@@ -204,6 +218,7 @@ class MetricsCollector(Collector):
         labelled = [(_short(each.group), each) for each in status.groups[: self._max_groups]]
         return [
             *_node_gauges(status, omitted=len(status.groups) - len(labelled)),
+            *_resource_gauges(status),
             *_counters(status),
             *_histograms(status),
             *_group_gauges(labelled),
@@ -233,6 +248,14 @@ def _node_gauges(status: NodeStatus, omitted: int) -> Iterator[Metric]:
         ("code", "severity"),
         [((code, severity), found[code]) for code, (severity, _, _) in CATALOG.items()],
     )
+
+
+def _resource_gauges(status: NodeStatus) -> Iterator[Metric]:
+    for name, (help_text, kinds, field) in _RESOURCE_GAUGES.items():
+        labels = () if "memory" in kinds else ("volume",)
+        found = [each for each in status.resources if each.kind in kinds][:_MAX_VOLUMES]
+        samples = [([each.name] if labels else [], getattr(each, field)) for each in found]
+        yield _gauge(name, help_text, labels, samples)
 
 
 def _counters(status: NodeStatus) -> Iterator[Metric]:

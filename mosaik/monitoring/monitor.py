@@ -23,12 +23,13 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from mosaik._system.memory import memory_limit, resident_bytes
+from mosaik._system.memory import resident_bytes
 from mosaik._version import __version__
 from mosaik.discovery import Discovery
 from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.groups.runtime.activity import Latencies
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.resource_reports import ResourceReport
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem, build_report
 from mosaik.groups.status.problems import problem
@@ -64,7 +65,9 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
         refused: The sum of `GroupReport.refused` over those groups.
         loop_delay: How late the event loop ran a timer that is due ten times per second.
         memory_bytes: The resident size of the process, or None if the system is not Linux.
-        memory_limit: The bytes of memory that the machine or its container allows it, or None if unknown.
+        memory_limit: The size of the memory among ``resources``, or None if that is unknown.
+        resources: What is left of the memory, and of each volume that the node writes to, as measured in the
+            last seconds. Only Linux tells the memory. Empty until the node uses groups.
     """
 
     peer: str
@@ -83,6 +86,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     loop_delay: Histogram = Histogram()
     memory_bytes: int | None = None
     memory_limit: int | None = None
+    resources: tuple[ResourceReport, ...] = ()
 
 
 class Monitor:
@@ -234,6 +238,7 @@ class Monitor:
 
     def _complete(self, reports: list[GroupReport], totals: Totals) -> NodeStatus:
         catalog = self._discovery.catalog()
+        resources = self._roster.resources.reports()
         self._last = replace(
             self._last,
             addresses=catalog.local().entry.addresses,
@@ -245,7 +250,8 @@ class Monitor:
             refused=dict(totals.refused),
             loop_delay=self._delays.report(),
             memory_bytes=resident_bytes(),
-            memory_limit=memory_limit(),
+            memory_limit=next((each.size for each in resources if each.kind == "memory"), None),
+            resources=resources,
         )
         return self._last
 

@@ -13,7 +13,7 @@ kinds of opaque value:
   splits segments when it truncates or prunes, so an engine never looks inside one.
 - A *meta* is one value per log of a few hundred bytes. It is replaced whenever it changes.
 
-An engine may also implement `HasEpoch`, `ListsFiles`, `SavesCopy` or `Rewrites`.
+An engine may also implement `HasEpoch`, `ListsFiles`, `SavesCopy`, `Bounded` or `Rewrites`.
 `mosaik.storage.EnginePlugin` turns it into a backend.
 """
 
@@ -259,6 +259,15 @@ class ListsFiles(Protocol):
 
     def refresh(self) -> None:
         """Prepare for reads that show what the files hold, rather than a cache."""
+        ...
+
+
+@runtime_checkable
+class Bounded(Protocol):
+    """The extra member of an `Engine` that has a size limit besides its disk. The status warns of it."""
+
+    def capacity(self) -> tuple[int, int]:
+        """Return the bytes at which the store is full, and how many of them are left."""
         ...
 
 

@@ -92,6 +92,7 @@ OUTSIDE = [
     EventRequest(lock_prefix("b/lock")),
     EventRequest(grant_key("b/lock", 1), prefix=False),
     *(kv.Compact(1), kv.SetQuota(1), kv.Expire(1, 1, 1), kv.Checkpoint(1, 1, 1)),
+    kv.SetDefaultQuota(1),
     *(kv.BeginImport(1, 0), kv.ContinueImport(1), kv.FinishImport(1, 1), kv.ReadImport(1, "a/")),
 ]
 

@@ -17,8 +17,10 @@ from prometheus_client import CollectorRegistry, generate_latest
 from mosaik import Client, Machine, Network, Rejected, command
 from mosaik.config import BackupSection, Config
 from mosaik.coordination import KV
+from mosaik.groups import ResourceReport
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.status.problems import BACKGROUND_PROBLEMS, CATALOG
+from mosaik.groups.status.resource_problems import SHORTAGES
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
 from mosaik.monitoring.metrics import MetricsCollector
@@ -56,13 +58,18 @@ def dashboard_queries() -> list[str]:
 
 
 @pytest_asyncio.fixture
-async def registry(tmp_path: Path) -> AsyncIterator[CollectorRegistry]:
+async def registry(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[CollectorRegistry]:
     """The registry of a node that has a sample of every metric."""
     config = Config(backup=BackupSection(url=tmp_path.as_uri()))
     async with (
         Network("test", config=config) as network,
         await start_group(network, KeyValue()) as group,
     ):
+        # Not every system tells its memory and its inodes.
+        found = [ResourceReport(kind=each, name="a", size=2, available=1) for each in SHORTAGES]
+        monkeypatch.setattr(network.monitor()._roster.resources, "reports", lambda: tuple(found))
         group.bonds().refused["INVALID_PROOF"] += 1
         await KV(group).put("key", b"")
         for _ in range(3):

@@ -166,7 +166,8 @@ def _parse_size(_context: click.Context, _argument: object, text: str | None) ->
 async def quota(client: Client[Any, Any, Any], size: int | None, as_json: bool) -> None:
     """Print the store's size and quota. With SIZE, such as 2GiB, set the quota first.
 
-    A store that has reached its quota refuses to grow, but accepts deletes. 0 removes the limit.
+    A store that has reached its quota refuses to grow, but accepts deletes. 0 returns to the default,
+    which `mosaik node` fits to the members' memory.
     """
     if size is not None:
         await KV(client).set_quota(size)

@@ -19,6 +19,7 @@ from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
 from mosaik.groups.runtime.expiries import Expiries
 from mosaik.groups.runtime.limits import NodeLimits
+from mosaik.groups.runtime.resource_reports import ResourceReport
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
@@ -91,6 +92,10 @@ class GroupState:
         self.configuration: Watch[Configuration] = Watch(Configuration())
         #: Whether `mosaik node` has found that the files on disk differ from the code that runs.
         self.has_outdated_code = False
+        #: The default quota that `mosaik node` has found to fit this member's memory, or 0.
+        self.fitting_quota = 0
+        #: Returns the last measurement of the node's memory and disks.
+        self.resources: Callable[[], tuple[ResourceReport, ...]] = tuple
         #: The other members whose logs are on the same database server.
         self.server_peers: tuple[bytes, ...] = ()
         self.commit_history = CommitHistory()

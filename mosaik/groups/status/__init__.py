@@ -16,6 +16,7 @@ from mosaik.groups.runtime.activity import EventReport as EventReport
 from mosaik.groups.runtime.activity import Histogram as Histogram
 from mosaik.groups.runtime.expiries import ExpiryReport as ExpiryReport
 from mosaik.groups.runtime.limits import LimitReport as LimitReport
+from mosaik.groups.runtime.resource_reports import ResourceReport as ResourceReport
 from mosaik.groups.status.build import build_report as build_report
 from mosaik.groups.status.build import inspect_group as inspect_group
 from mosaik.groups.status.build import snapshot_report as snapshot_report

@@ -176,6 +176,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         old_key_uses=old_key_uses(running),
         is_busy=running.host.applier.is_rebuilding or running.purger.is_in_turn,
         calls=running.port.call_health.reports(),
+        fitting_quota=running.state.fitting_quota,
     )
 
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from mosaik._system.memory import memory_limit
 from mosaik.consensus import View
 from mosaik.encoding.digest import short
 from mosaik.groups.bonds.bootstrap_guard import format_some
@@ -28,6 +27,12 @@ from mosaik.groups.status.backup_problems import BACKUP_PROBLEMS
 from mosaik.groups.status.call_problems import CALL_PROBLEMS, call_problems
 from mosaik.groups.status.limits import LIMITS, NEARLY_FULL, NODE_LIMITS, is_nearly_reached
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
+from mosaik.groups.status.resource_problems import (
+    MOVE_ROWS,
+    RESOURCE_PROBLEMS,
+    SHORTAGES,
+    describe_shortage,
+)
 from mosaik.state_machine.protocol.call_health import CallReport
 from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
@@ -55,8 +60,6 @@ _MAX_COUNTED: Final = 100
 _OVERDUE: Final = 600
 #: Seconds for which commands may wait for a record without a new version before that is a problem.
 _BRIEF_WAIT: Final = 2.0
-#: The share of the process's memory from which rows should move to a file. A snapshot may copy many.
-_LARGE_SHARE: Final = 1 / 3
 
 _PAUSE_REASONS: Final = {
     "operator": "an operator has asked for that",
@@ -81,6 +84,7 @@ _AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstr
 #: the backup. None is a reason to put off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     **BACKUP_PROBLEMS,
+    **RESOURCE_PROBLEMS,
     "idempotency_keys_full": (
         "critical",
         "{holder} has {count:,} idempotency keys and its limit is {limit:,} ({share}), so its "
@@ -243,11 +247,6 @@ BACKGROUND_PROBLEMS: Final = {
         "Run members that may vote in three zones, with a max_voters of at least 3. The leader moves "
         "the votes once all voters respond.",
     ),
-    "state_large": (
-        "warning",
-        "The rows take about {size:,} MiB, of the {limit:,} MiB of memory that this process may use.",
-        'Set rows = "file" under [storage] and restart the node, or give it more memory.',
-    ),
     "code_changed": (
         "warning",
         "The files on disk differ from the code that {member} runs.",
@@ -331,7 +330,8 @@ CATALOG: Final = {
     "quota_reached": (
         "critical",
         "The store has {size:,} bytes and its quota is {quota:,}, so it refuses to grow.",
-        "Delete keys, or raise the quota with `mosaik kv quota`. Writes then continue by themselves.",
+        "Delete keys, or raise the quota: the default one with more memory, any with `mosaik kv quota`. "
+        "Writes then continue by themselves.",
     ),
     "snapshot_missing": (
         "critical",
@@ -512,10 +512,6 @@ def find_problems(
         found += _group_problems(running, view, report)
         if tasks is not None and report.online:  # Otherwise its tasks are those of the past.
             found += _task_problems(tasks, is_leader=view.is_leader)
-    files = running.page_files
-    size = None if files is not None and files.has_rows else report.row_memory_bytes
-    if size and (limit := memory_limit()) and size > _LARGE_SHARE * limit:
-        found.append(problem("state_large", size=size >> 20, limit=limit >> 20))
     if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
         # Waiting is then no remedy.
         found = [each for each in found if each.code != "catching_up"]
@@ -618,6 +614,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
     if running.page_files is not None and running.page_files.file.write_error:
         yield problem("pages_not_written", error=running.page_files.file.write_error)
+    yield from _resource_problems(running)
     yield from _result_problems(running)
     yield from _limit_problems(running.state.node_limits.reports())
     if running.state.has_outdated_code:
@@ -644,6 +641,26 @@ def _limit_problems(limits: Iterable[LimitReport]) -> Iterator[Problem]:
         subject, consequence, remedy = LIMITS[each.name]
         texts = {"subject": subject, "consequence": consequence, "remedy": remedy}
         yield problem("limit_nearly_reached", None, **texts, **asdict(each))
+
+
+def _resource_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield the first shortage of memory and of disk. A disk that is full has its own problem."""
+    seen = {"disk_low"} if running.state.write_blocker == "disk_full" else set[str]()
+    for each in running.state.resources():
+        code, advice = SHORTAGES[each.kind]
+        if each.is_low and code not in seen:
+            seen.add(code)
+            if each.kind == "memory" and (size := _movable_rows(running) >> 20):
+                advice = MOVE_ROWS.format(size)
+            yield problem(code, shortage=describe_shortage(each), advice=advice)
+
+
+def _movable_rows(running: RunningGroup) -> int:
+    """Return the bytes of memory that a `Machine` takes for rows that it could keep in a file."""
+    paging, files = running.host.kind.paging, running.page_files
+    if paging is None or running.host.applier.is_suspended or (files and files.has_rows):
+        return 0
+    return paging.memory_bytes()
 
 
 def _result_problems(running: RunningGroup) -> Iterator[Problem]:
@@ -874,6 +891,10 @@ def _member_problems(
         )
     if member.bonded and "limit_nearly_reached" in reported:
         yield problem("member_near_limit", peer, member=name)
+    low = [code for code in reported if code in RESOURCE_PROBLEMS]
+    if member.bonded and low:
+        problems = ", ".join(low).replace("_", " ")
+        yield problem("member_resources_low", peer, member=name, problems=problems)
     of_backup = [code for code in reported if code in BACKUP_PROBLEMS]
     if member.bonded and of_backup and not _backup_problems(running).keys() >= {*of_backup}:
         problems = ", ".join(of_backup).replace("_", " ")
@@ -885,7 +906,7 @@ def _member_problems(
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
     elif codes := [
-        code for code in reported if code not in (*_CURED_BY_DEPLOY, *_RENEWALS, *of_backup)
+        code for code in reported if code not in (*_CURED_BY_DEPLOY, *_RENEWALS, *of_backup, *low)
     ]:
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)

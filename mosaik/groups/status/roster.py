@@ -3,11 +3,13 @@
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Final
 from weakref import WeakValueDictionary
 
 from mosaik.groups.runtime.activity import ActivityReport, total_activity
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status.build import describe_to_peer
+from mosaik.groups.status.resources import ResourceWatch
 from mosaik.primitives.ids import Digest
 
 
@@ -34,11 +36,13 @@ class Roster:
         self._newest: WeakValueDictionary[Digest, RunningGroup] = WeakValueDictionary()
         self._running: dict[RunningGroup, None] = {}
         self._ended = Totals()
+        self.resources: Final = ResourceWatch(self._running)
 
     def add(self, running: RunningGroup) -> None:
         """List a group that has just started, and have it answer its peers' requests for status."""
         self._newest[running.config.group_id] = running
         self._running[running] = None
+        running.state.resources = self.resources.reports
         running.mesh.statuses.describe = partial(describe_to_peer, running)
 
     def on_ended(self, running: RunningGroup) -> None:

@@ -23,6 +23,7 @@ from mosaik.machines.key_value.requests import Put as Put
 from mosaik.machines.key_value.requests import ReadTransaction as ReadTransaction
 from mosaik.machines.key_value.requests import Renew as Renew
 from mosaik.machines.key_value.requests import Revoke as Revoke
+from mosaik.machines.key_value.requests import SetDefaultQuota as SetDefaultQuota
 from mosaik.machines.key_value.requests import SetHistory as SetHistory
 from mosaik.machines.key_value.requests import SetQuota as SetQuota
 from mosaik.machines.key_value.requests import Transaction as Transaction

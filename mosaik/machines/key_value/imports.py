@@ -24,6 +24,7 @@ from mosaik.machines.key_value.requests import (
     FinishImport,
     GetUsage,
     ImportRequest,
+    SetDefaultQuota,
     SetQuota,
 )
 from mosaik.machines.key_value.results import KeyValueRejected
@@ -31,7 +32,7 @@ from mosaik.machines.key_value.store import Store
 from mosaik.state_machine.protocol.keys import sort_key
 from mosaik.state_machine.protocol.state_machine import ApplyContext
 
-_SERVED_MEANWHILE: Final = (ImportRequest, GetUsage, SetQuota, Checkpoint, Expire)
+_SERVED_MEANWHILE: Final = (ImportRequest, GetUsage, SetQuota, SetDefaultQuota, Checkpoint, Expire)
 
 
 def refuse_clients(request: object) -> None:
@@ -56,10 +57,10 @@ def begin(store: Store, command: BeginImport) -> None:
             f"the group is not empty: it has {len(store.items):,} keys and "
             f"{len(store.leases.records):,} leases. Import into a new group"
         )
-    if 0 < store.quota <= command.size:
+    if 0 < store.quota_in_force <= command.size:
         raise KeyValueRejected(
             "quota",
-            f"the import needs {command.size:,} bytes, but the group's quota is {store.quota:,}. "
+            f"the import needs {command.size:,} bytes, but the group's quota is {store.quota_in_force:,}. "
             "Raise it with `mosaik kv quota`",
         )
     store.discard_items()
@@ -69,6 +70,8 @@ def begin(store: Store, command: BeginImport) -> None:
 def add(store: Store, command: ContinueImport) -> None:
     """Apply a `ContinueImport`."""
     require_current(store, command)
+    if not store.quota:  # A new group gets its default quota only after the import has begun.
+        store.require_room()
     keys = [item.key for item in command.items]
     is_sorted = all(low < high for low, high in pairwise(map(sort_key, keys)))
     if not is_sorted or any(map(store.items.get, keys)):

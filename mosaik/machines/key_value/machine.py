@@ -36,6 +36,7 @@ from mosaik.machines.key_value.requests import (
     ReadTransaction,
     Renew,
     Revoke,
+    SetDefaultQuota,
     SetHistory,
     SetQuota,
     Transaction,
@@ -110,7 +111,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     @property
     def version(self) -> int:
-        return 2
+        return 3
 
     @property
     def command_type(self) -> Any:
@@ -135,6 +136,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         return inherited._replace(
             event_history=store.history,
             leader_timers=store.leases.timers,
+            default_quota=self._default_quota,
             set_query_context=self._clock.connect,
             authorize=partial(authorize, store),
             apply_plain=store.apply_plain if type(self).apply is KeyValue.apply else None,
@@ -146,6 +148,10 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     def _measure(self) -> StateSize:
         usage = self.usage
         return StateSize(usage.size, usage.quota, self.lease_count)
+
+    def _default_quota(self) -> int | None:
+        store = self._store
+        return store.default_quota if store.size or store.import_id else None
 
     @property
     def lease_count(self) -> int:
@@ -188,6 +194,9 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.compact(command.revision)
             case SetQuota():
                 store.quota = command.max_bytes
+                return None
+            case SetDefaultQuota():
+                store.default_quota = command.max_bytes
                 return None
             case SetHistory():
                 store.set_history(command)

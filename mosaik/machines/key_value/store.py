@@ -51,6 +51,7 @@ class _Additions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     spent_count: int = 0
     history_events: int = 0
     history_bytes: int = 0
+    default_quota: int = 0
 
 
 _additions_codec: Final[Codec[_Additions]] = PlainCodec(_Additions)
@@ -64,7 +65,8 @@ def size_of(item: Item) -> int:
 class Store:
     """Items in the order of their keys. Every change is an event, and the history has the revision.
 
-    `quota` and `compacted` are those of `Usage`. `import_id` is that of the unfinished import, or 0.
+    `quota` is the one that an operator has set, or 0. Without one, `default_quota` applies unless it is 0.
+    `compacted` is that of `Usage`. `import_id` is that of the unfinished import, or 0.
     """
 
     def __init__(self, history: EventHistory) -> None:
@@ -89,7 +91,7 @@ class Store:
         self.leases.clear()
         self.history.clear(revision=1)
         self.history.set_limits(0, 0)
-        self.import_id = 0
+        self.import_id = self.default_quota = 0
         self.quota, self.compacted = 0, -1
 
     # -- size ---------------------------------------------------------------------------------------
@@ -99,22 +101,29 @@ class Store:
         return self.history.state_bytes + _ITEM_OVERHEAD * len(self.items) + self.leases.size
 
     @property
+    def quota_in_force(self) -> int:
+        return self.quota or self.default_quota
+
+    @property
     def is_full(self) -> bool:
-        return 0 < self.quota <= self.size
+        return 0 < (self.quota or self.default_quota) <= self.size  # Each put asks; save a call.
 
     def require_room(self) -> None:
         """Raise `KeyValueRejected` if the store must not grow."""
         if self.is_full:
+            remedy = "raise the quota with `mosaik kv quota`"
+            if not self.quota:
+                remedy = "give the members more memory, which raises this default quota"
             raise KeyValueRejected(
                 "quota",
-                f"the store has {self.size:,} bytes and its quota is {self.quota:,}, so it cannot "
-                "grow. Delete keys, or raise the quota with `mosaik kv quota`",
+                f"the store has {self.size:,} bytes and its quota is {self.quota_in_force:,}, so it "
+                f"cannot grow. Delete keys, or {remedy}",
             )
 
     def usage(self) -> Usage:
         revision, oldest = self.history.revision, self.history.compacted + 1
         history = self.compacted, oldest, self.history.byte_limit, self.history.max_events
-        return Usage(revision, len(self.items), self.size, self.quota, *history)
+        return Usage(revision, len(self.items), self.size, self.quota_in_force, *history)
 
     def set_history(self, command: SetHistory) -> None:
         events, size = self.history.chosen_limits
@@ -191,7 +200,11 @@ class Store:
         """
         if self.import_id:
             return []
-        history, put_item, has_quota = self.history, self.items.put, self.quota > 0
+        history, put_item, has_quota = (
+            self.history,
+            self.items.put,
+            self.quota or self.default_quota,
+        )
         events: list[StoredEvent] = []
         sizes: list[int] = []
         results: list[int | Outcome] = []
@@ -291,6 +304,7 @@ class Store:
             spent_count=len(self.leases.spent),
             history_events=self.history.chosen_limits[0],
             history_bytes=self.history.chosen_limits[1],
+            default_quota=self.default_quota,
         )
 
     def _snapshot_additions(self) -> Iterable[bytes]:
@@ -306,6 +320,7 @@ class Store:
         chunk = next(chunks, None)
         additions = _Additions() if chunk is None else _additions_codec.decode(chunk)
         self.import_id = additions.import_id
+        self.default_quota = additions.default_quota
         self.history.set_limits(additions.history_events, additions.history_bytes)
         for leases in decode_records(chunks, ImportedLease, additions.imported_lease_count):
             self.imported_leases.update({lease.id: lease for lease in leases})

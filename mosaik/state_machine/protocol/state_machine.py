@@ -136,6 +136,7 @@ class Internals(NamedTuple):
         typed_results: The results that are encoded by their declared types.
         isolates_queries: False if `query` runs no code of the application, and uses no context variable.
         measure: Returns the size of the state. It must be quick.
+        default_quota: Returns the default quota of a `KeyValue` store or 0, and None if the store is empty.
         max_command_bytes: The largest encoded command, if that is less than an entry can hold.
         commands: The commands of a `Machine`, whose peers and clients may have others.
         queries: Likewise its queries.
@@ -164,6 +165,7 @@ class Internals(NamedTuple):
     typed_results: TypedResults = NO_TYPED_RESULTS
     isolates_queries: bool = True
     measure: Callable[[], StateSize] = StateSize
+    default_quota: Callable[[], int | None] = lambda: None
     max_command_bytes: int | None = None
     commands: Calls | None = None
     queries: Calls | None = None

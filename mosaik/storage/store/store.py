@@ -50,7 +50,16 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage.contract import Capability, Description, LogIdentity
-from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Decoders, Engine, HasEpoch, Rewrites
+from mosaik.storage.engine import (
+    INTERRUPTS,
+    Adapter,
+    Bounded,
+    Change,
+    Decoders,
+    Engine,
+    HasEpoch,
+    Rewrites,
+)
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.file_guard import FileGuard
@@ -116,6 +125,7 @@ class EngineStore:
         self._on_release = released
         self._guard = guard
         self.rewriter: Final = engine if isinstance(engine, Rewrites) else None
+        self.bounded: Final = engine if isinstance(engine, Bounded) else None
         self._description = engine.describe()
         self._slots: dict[bytes, LogSlot] = {}
         self._poison: BaseException | None = None
@@ -288,6 +298,17 @@ class EngineStore:
         # A local store has a watermark if and only if it has a lock file.
         is_volatile = Capability.KILL_SAFE not in self._description.capabilities
         return self.remote is None and (self._watermark is not None or is_volatile)
+
+    @property
+    def directory(self) -> Path | None:
+        """A directory on the volume that the store writes to, or None if it has no local files."""
+        return self._watermark.path.parent if self._watermark is not None else None
+
+    def capacity(self) -> tuple[int, int]:
+        """Return `Bounded.capacity`, or zeros if the engine has no limit of its own."""
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            return self.bounded.capacity() if self.bounded is not None else (0, 0)
 
     @property
     def header(self) -> Header | None:

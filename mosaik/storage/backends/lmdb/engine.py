@@ -139,6 +139,7 @@ class LmdbEngine:
         self._url = url
         self._path = path
         self._max_map_size = options.max_map_size
+        self._usable_map_size = options.max_map_size - options.max_map_size // _MAP_RESERVE
         self._data = path / "data.mdb"
         self._space = FreeSpace(path)
         self._options = options
@@ -307,7 +308,7 @@ class LmdbEngine:
         if size > self._budget:
             self._clear_dead_readers()
             used = self._live_size()
-            in_map = self._max_map_size - self._max_map_size // _MAP_RESERVE - used
+            in_map = self._usable_map_size - used
             # The free pages inside the file count as space, too.
             on_disk = allocated_size(self._data) - used + self._space.spare()
             if size > in_map:
@@ -316,6 +317,9 @@ class LmdbEngine:
                 raise StorageFull("the disk is full", url=self._url)
             self._budget = min(in_map, on_disk, max(size, _CHECK_INTERVAL))
         self._budget -= size
+
+    def capacity(self) -> tuple[int, int]:
+        return self._usable_map_size, max(0, self._usable_map_size - self._live_size())
 
     def _live_size(self) -> int:
         """Return the bytes of the pages that are not free."""

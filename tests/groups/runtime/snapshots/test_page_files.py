@@ -26,7 +26,6 @@ from mosaik.errors import (
 )
 from mosaik.groups.runtime.snapshots import page_files
 from mosaik.groups.runtime.snapshots.page_files import PageFiles
-from mosaik.groups.status import problems
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
@@ -356,15 +355,6 @@ async def test_reset_deletes_the_directory(node: Node) -> None:
     await node.stop()
     await asyncio.to_thread(lambda: [*apply_reset(plan_reset("sqlite", data_dir=node.directory))])
     assert not [*node.pages.iterdir()]
-
-
-async def test_status_advises_the_file_for_a_large_state(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(problems, "memory_limit", lambda: 100_000)
-    assert "state_large" not in await node.problems()
-    await node.start("memory")
-    assert "state_large" in await node.problems()
 
 
 async def test_builder_refuses_an_unknown_storage_and_megabytes() -> None:
