@@ -207,6 +207,12 @@ def _indexes(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(indexes.run(8 * options.runs)))
 
 
+def _calls(options: argparse.Namespace) -> Report:
+    from bench.calls import run  # It needs Pydantic.
+
+    return Report.of_tables(run(3 * options.runs))
+
+
 def _keys(options: argparse.Namespace) -> Report:
     return Report.of_tables(keys.run(options.stores[-1], keys=options.keys, commit=options.against))
 
@@ -292,6 +298,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "records": _records,
     "machines": _machines,
     "indexes": _indexes,
+    "calls": _calls,
     "keys": _keys,
     "snapshots": _snapshots,
     "clients": _clients,
