@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from statistics import median
 from types import new_class
 from typing import Annotated, Any, Final
 from uuid import UUID
@@ -127,6 +126,7 @@ _ITEMS: Final = 2500
 
 def _cpu_microseconds(function: Callable[[], object]) -> float:
     """Return the time for each item, with that of the garbage collections which the function causes."""
+    function()  # warms up the caches and the allocator
     gc.collect()
     started = time.thread_time()
     function()
@@ -154,15 +154,14 @@ def _row(name: str, of: Any, value: Any, turns: int) -> str:
         lambda: machine._mosaik_runner.commands.admit(payload),
         lambda: codec.encode_key("key", codec.encode_checked(call)),
     )
-    rounds = [[*map(_cpu_microseconds, steps)] for _ in range(1 + turns)]
-    # The first round is the warm-up.
-    pydantic, check, decode, send = map(median, zip(*rounds[1:], strict=True))
+    rounds = [[*map(_cpu_microseconds, steps)] for _ in range(turns)]
+    pydantic, check, decode, send = map(min, zip(*rounds, strict=True))
     ratio = (check + decode) / pydantic
     return f"| {name} | {pydantic:.2f} | {check:.2f} | {decode:.2f} | {ratio:.1f} | {send:.2f} |"
 
 
 def run(turns: int) -> str:
-    """Measure each shape in turns with Pydantic, and return a table of the medians."""
+    """Measure each shape in turns with Pydantic, and return a table of the fastest turns."""
     gc.freeze()  # Otherwise the collections between the measurements take most of the run.
     try:
         rows = [_row(name, of, make(range(_ITEMS)), turns) for name, (of, make) in SHAPES.items()]

@@ -51,6 +51,7 @@ MAX_VALUES_PER_BYTE: Final = 1 + _KEY_VALUES + _PARSED_VALUES + MAX_NESTING // _
 #: Fewer keys than this are cheap even if their hashes are all equal.
 _FEW_KEYS: Final = 8
 
+_NO_SIZES: Final = [0] * len(TOKEN_SIZES)
 _is_uuid: Final = re.compile(r"[0-9a-fA-F]{32}").fullmatch
 
 
@@ -71,6 +72,8 @@ class _Place:
         kinds = {*map(kind_of, labels)}
         patterns = [limits["pattern"] for it in labels if "pattern" in (limits := limits_of(it))]
         self.is_parsed: Final = bool(kinds & _PARSED_KINDS) or any(it.has_text_form for it in parts)
+        #: By its first byte, the size of a token that adds nothing here, or 0.
+        self.plain_sizes: Final = _NO_SIZES if self.is_parsed else TOKEN_SIZES
         self.is_matched: Final = bool(patterns)
         self.is_searched: Final = not all(it.startswith(("^", r"\A")) for it in patterns)
         self.is_set: Final = "set" in kinds
@@ -152,7 +155,11 @@ def count_values(call: bytes, record: Record | None, limit: int) -> int:
 
 
 class _Scan:
-    """One pass over a call. A container counts its items before they are read."""
+    """One pass over a call. A container counts its items before they are read.
+
+    A Python call for each token would cost more than decoding does. So the loops step over short tokens
+    themselves, with `_Place.plain_sizes`.
+    """
 
     def __init__(self, call: bytes, limit: int) -> None:
         self._call: Final = call
@@ -162,30 +169,43 @@ class _Scan:
         """Count what the value at an offset adds, and return the offset after it."""
         call = self._call
         first = call[at]
-        if size := TOKEN_SIZES[first]:
-            if place.is_parsed and size > 1:
-                self.left -= _PARSED_VALUES
-            return at + size
-        if first in LONG_SCALARS:
-            width, more = LONG_SCALARS[first]
-            size = int.from_bytes(call[at + 1 : at + 1 + width])
-            self.left -= _values_of_long(size, place, depth, is_text=first >= 0xD9)
-            return at + 1 + width + more + size
-        if first in LONG_CONTAINERS:
+        if 0x80 <= first < 0xA0:
+            count, is_map = first & 0x0F, first < 0x90
+            at += 1
+        elif first in LONG_CONTAINERS:
             width, each = LONG_CONTAINERS[first]
-            count = int.from_bytes(call[at + 1 : at + 1 + width])
-            return self._container(at + 1 + width, count, each == 2, place, depth + 1)
-        return self._container(at + 1, first & 0x0F, first < 0x90, place, depth + 1)
-
-    def _container(self, at: int, count: int, is_map: bool, place: _Place, depth: int) -> int:
-        self.left -= count * (1 + depth // _LEVELS)
+            count, is_map = int.from_bytes(call[at + 1 : at + 1 + width]), each == 2
+            at += 1 + width
+        else:
+            return self._scalar(at, place, depth)
+        depth += 1
+        self.left -= count if depth < _LEVELS else count * (1 + depth // _LEVELS)
         if self.left < 0:
             raise TooMany
         if depth > MAX_NESTING:
             raise TooDeep
         for start, fields in place.layouts[is_map]:
-            if self._call.startswith(start, at):
-                return self._record(at, count, is_map, fields, depth)
+            if not start or call.startswith(start, at):
+                lacking = fields.width - count
+                self.left -= RECORD_VALUES + lacking if lacking > 0 else RECORD_VALUES
+                if is_map:
+                    return self._named(at, count, fields, depth)
+                return self._positional(at, count, fields, depth)
+        return self._collection(at, count, is_map, place, depth)
+
+    def _scalar(self, at: int, place: _Place, depth: int) -> int:
+        call = self._call
+        first = call[at]
+        if size := TOKEN_SIZES[first]:
+            if place.is_parsed and size > 1:
+                self.left -= _PARSED_VALUES
+            return at + size
+        width, more = LONG_SCALARS[first]
+        size = int.from_bytes(call[at + 1 : at + 1 + width])
+        self.left -= _values_of_long(size, place, depth, is_text=first >= 0xD9)
+        return at + 1 + width + more + size
+
+    def _collection(self, at: int, count: int, is_map: bool, place: _Place, depth: int) -> int:
         items = place.items
         if is_map:
             self.left -= RECORD_VALUES
@@ -199,21 +219,31 @@ class _Scan:
             for index in range(count):
                 at = self.value(at, items.get(str(index), item), depth)
             return at
-        for _ in range(count):
-            at = self.value(at, item, depth)
+        call, sizes = self._call, item.plain_sizes
+        while count:
+            count -= 1
+            at = at + size if (size := sizes[call[at]]) else self.value(at, item, depth)
         return at
 
-    def _record(self, at: int, count: int, is_map: bool, fields: _Fields, depth: int) -> int:
-        self.left -= RECORD_VALUES + max(fields.width - count, 0)
+    def _named(self, at: int, count: int, fields: _Fields, depth: int) -> int:
         call, places = self._call, fields.places
-        for index in range(count):
-            key: bytes | int = index
-            if is_map:
-                start, first = at, call[at]
+        while count:
+            count -= 1
+            start, first = at + 1, call[at]
+            if size := TOKEN_SIZES[first]:
+                at += size
+            else:
                 at = self.value(at, _PLAIN, depth)
-                header = 1 + LONG_SCALARS[first][0] if first in LONG_SCALARS else 1
-                key = call[start + header : at]
-            at = self.value(at, places.get(key, fields.other), depth)
+                start += LONG_SCALARS[first][0] if first in LONG_SCALARS else 0
+            place = places.get(call[start:at], fields.other)
+            at = (
+                at + size if (size := place.plain_sizes[call[at]]) else self.value(at, place, depth)
+            )
+        return at
+
+    def _positional(self, at: int, count: int, fields: _Fields, depth: int) -> int:
+        for index in range(count):
+            at = self.value(at, fields.places.get(index, fields.other), depth)
         return at
 
     def _keyed(
@@ -232,14 +262,20 @@ class _Scan:
         # The hash of a text is random, and only a few numbers of 64 bits can share one.
         chosen: list[bytes] = []
         key_values = 0
-        for _ in range(count):
-            start, left = at, self.left
-            at = self.value(at, key, depth)
-            if count > _FEW_KEYS and (key.is_parsed or _is_container(call[start])):
-                chosen.append(call[start:at])
-                key_values += left - self.left + 1
+        is_large = count > _FEW_KEYS
+        while count:
+            count -= 1
+            if size := key.plain_sizes[call[at]]:
+                at += size
+            else:
+                start, left = at, self.left
+                at = self.value(at, key, depth)
+                if is_large and (key.is_parsed or _is_container(call[start])):
+                    chosen.append(call[start:at])
+                    key_values += left - self.left + 1
             if value is not None:
-                at = self.value(at, value, depth)
+                size = value.plain_sizes[call[at]]
+                at = at + size if size else self.value(at, value, depth)
         if chosen and self.left >= 0:
             self.left -= _count_collisions(chosen, are_pairs) * key_values // len(chosen)
         return at
