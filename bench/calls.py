@@ -148,16 +148,22 @@ def _row(name: str, of: Any, value: Any, turns: int) -> str:
     body = create_model("Body", items=(list[_Dataclass] if of == list[_Struct] else of, ...))
     plain = msgspec.to_builtins(value) if of == list[_Struct] else value
     text = body(items=plain).model_dump_json(exclude_unset=True)
+    runner = machine._mosaik_runner
+
+    def receive() -> None:
+        codec.check_command(payload)
+        runner.commands.admit(payload, runner.take_checked(payload))
+
     steps = (
         lambda: body.model_validate_json(text),
-        lambda: codec.check_command(payload),
-        lambda: machine._mosaik_runner.commands.admit(payload),
+        receive,
+        lambda: runner.commands.admit(payload),
         lambda: codec.encode_key("key", codec.encode_checked(call)),
     )
     rounds = [[*map(_cpu_microseconds, steps)] for _ in range(turns)]
-    pydantic, check, decode, send = map(min, zip(*rounds, strict=True))
-    ratio = (check + decode) / pydantic
-    return f"| {name} | {pydantic:.2f} | {check:.2f} | {decode:.2f} | {ratio:.1f} | {send:.2f} |"
+    pydantic, member, decode, sender = map(min, zip(*rounds, strict=True))
+    ratio = member / pydantic
+    return f"| {name} | {pydantic:.2f} | {member:.2f} | {ratio:.1f} | {decode:.2f} | {sender:.2f} |"
 
 
 def run(turns: int) -> str:
@@ -167,5 +173,5 @@ def run(turns: int) -> str:
         rows = [_row(name, of, make(range(_ITEMS)), turns) for name, (of, make) in SHAPES.items()]
     finally:
         gc.unfreeze()
-    titles = "| CPU µs per item | Pydantic | check | decode | ratio | sender |"
+    titles = "| CPU µs per item | Pydantic | member | ratio | decoding alone | sender |"
     return "\n".join((titles, "|---|--:|--:|--:|--:|--:|", *rows))

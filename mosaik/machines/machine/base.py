@@ -425,6 +425,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             command_limit=definition.command_limit,
             query_limit=definition.query_limit,
             encode_answer=self._mosaik_runner.encode_answer,
+            keep_checked=self._mosaik_runner.keep_checked,
             read_older=self._mosaik_runner.read_command,
             with_earliest_keys=self._mosaik_runner.with_earliest_keys,
             describe_misuse=describe_misuse,

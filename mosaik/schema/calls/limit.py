@@ -1,6 +1,6 @@
 """The limit on the values in a call of a `Machine`, which bounds the time for which it holds a member.
 
-Decoding cannot be interrupted, and a call is decoded several times before it runs. So the sender checks
+Decoding cannot be interrupted, and a call may be decoded several times before it runs. So the sender checks
 the limit, and each member that receives the call checks it again before it decodes anything. Nothing checks a
 call that is logged, or that a timer or a task holds. So the limit may change between releases.
 """
@@ -8,7 +8,7 @@ call that is logged, or that a timer or a task holds. So the limit may change be
 from collections import Counter, OrderedDict, deque
 from contextlib import suppress
 from functools import cached_property, lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import MsgspecError, ValidationError
 
@@ -36,6 +36,14 @@ _PACKED_BYTES: Final = 16
 _ARRAYS: Final = frozenset((list, tuple, set, frozenset, deque))
 _MAPS: Final = frozenset((dict, Counter, OrderedDict))
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
+
+
+class CheckedCall(NamedTuple):
+    """A command that a member has counted and decoded, so that its leader need not do so again."""
+
+    encoded: bytes
+    command: Any
+    values: int
 
 
 class CallLimit:

@@ -14,7 +14,7 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
-from mosaik.schema.calls.limit import CallLimit
+from mosaik.schema.calls.limit import CallLimit, CheckedCall
 from mosaik.state_machine.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.protocol.returned import ReturnedReader
@@ -144,6 +144,7 @@ class Internals(NamedTuple):
         query_limit: Likewise for its queries.
         encode_answer: Encodes the result of the latest query within that query's time limit, or raises
             `TimeLimitExceeded`. It returns no bytes for a result that cannot be encoded.
+        keep_checked: Gets each long command that has passed the member's check.
         read_older: Decodes a command of older code, which the command type alone may refuse.
         with_earliest_keys: Gives keyed payloads the fingerprints that they had before any addition.
         describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
@@ -172,6 +173,7 @@ class Internals(NamedTuple):
     command_limit: CallLimit | None = None
     query_limit: CallLimit | None = None
     encode_answer: Callable[[Any], bytes] | None = None
+    keep_checked: Callable[[CheckedCall], None] = lambda _call: None
     read_older: Callable[[bytes], Any] | None = None
     with_earliest_keys: Callable[[list[bytes]], list[bytes]] = list
     describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""

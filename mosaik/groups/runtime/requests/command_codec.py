@@ -24,7 +24,7 @@ from mosaik.primitives.session_header import (
     require_no_effects,
     unwrap,
 )
-from mosaik.schema.calls.limit import MAX_VALUES
+from mosaik.schema.calls.limit import MAX_VALUES, CheckedCall
 from mosaik.schema.calls.names import NO_NAME, name_in
 from mosaik.state_machine.protocol.calls import Command, preview
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -140,8 +140,12 @@ class CommandCodec:
                 values.check(command, limit)
 
     def _is_too_deep(self, payload: bytes) -> bool:
-        """Return True if a payload that decodes here may be nested too deeply for another node."""
-        return not self._is_bounded and is_too_deep(payload)
+        """Return True if a payload that decodes here may be nested too deeply for another node.
+
+        The `CallLimit` has already refused a long one that is.
+        """
+        is_counted = self._values is not None and len(payload) > self._values.light_bytes
+        return not (self._is_bounded or is_counted) and is_too_deep(payload)
 
     def _validate_one(self, command: Any, payload: bytes) -> None:
         try:
@@ -157,13 +161,14 @@ class CommandCodec:
         """Do `check` for each payload, at a lower cost. It raises the first error."""
         try:
             commands = commands_of(payloads)
-            self._check_values(commands, limit)
-            decoded = self._codec.decode_all(commands)
-            is_bounded = self._is_bounded or self._bounded.issuperset(map(type, decoded))
-            if len(decoded) == len(payloads) and (
-                is_bounded or not any(map(is_too_deep, commands))
-            ):
-                return decoded
+            values = self._values
+            if values is None or max(map(len, commands), default=0) <= values.light_bytes:
+                decoded = self._codec.decode_all(commands)
+                is_bounded = self._is_bounded or self._bounded.issuperset(map(type, decoded))
+                if len(decoded) == len(payloads) and (
+                    is_bounded or not any(map(is_too_deep, commands))
+                ):
+                    return decoded
         except CodecError:
             pass  # The calls below describe the error.
         return [self.check(payload, limit) for payload in payloads]
@@ -210,12 +215,13 @@ class CommandCodec:
 
     def check_command(self, command: bytes, limit: int = MAX_VALUES) -> Any:
         """Do `check` for a command without any header."""
+        counted = None
         if (values := self._values) is not None and len(command) > values.light_bytes:
             if len(command) > self._limit:
                 raise FrameTooLarge(
                     f"a command of {self._machine} takes {len(command)} bytes; the limit is {self._limit}"
                 )
-            values.check(command, limit)
+            counted = values.count(command, limit)
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:
@@ -226,4 +232,6 @@ class CommandCodec:
             raise CodecError(f"not a command of {self._machine}: {reason}") from error
         if type(decoded) not in self._bounded and self._is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")
+        if counted is not None:
+            self._internals.keep_checked(CheckedCall(command, decoded, counted))
         return decoded

@@ -26,6 +26,7 @@ from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
+from mosaik.schema.calls.limit import CheckedCall
 from mosaik.schema.calls.retired import recorded_trees, retired_defaults
 from mosaik.schema.calls.tree import Pairs, Part, Tree
 from mosaik.schema.change import describe_refusals
@@ -111,13 +112,16 @@ class CommandsInForce:
     def _complete(self, call: bytes) -> bytes:
         return _edited(call, self._filler, self._exact_reducer, self._from_models)
 
-    def read(self, call: bytes) -> Any:
-        """Decode a command of this or of older code, or raise `CodecError`. `admit` checks retired parts."""
+    def read(self, call: bytes, checked: CheckedCall | None = None) -> Any:
+        """Decode a command of this or of older code, or raise `CodecError`. `admit` checks retired parts.
+
+        ``checked`` is the call as it was sent, if that is already decoded.
+        """
         definition = self._definition
         try:
             if self._adapter is not None:
                 call = _edited(call, self._from_extra, self._filler, self._reducer)
-            command = self._decode(call)
+            command = checked.command if checked and checked.encoded == call else self._decode(call)
             may_differ = type(command) in definition.converting_calls
             if may_differ and definition.command_codec.encode(command) != call:
                 self._only_listed.apply(call)
@@ -136,13 +140,15 @@ class CommandsInForce:
                 raise
         return decode(self._from_models.apply(call))
 
-    def admit(self, call: bytes, *, has_caller: bool = True) -> Any:
+    def admit(
+        self, call: bytes, checked: CheckedCall | None = None, *, has_caller: bool = True
+    ) -> Any:
         """Do `read`, but raise `AdditionNotInForce` if the record or this code lacks a part of it.
 
         See `require_not_retired` for ``has_caller``.
         """
         try:
-            command = self.read(call)
+            command = self.read(call, checked)
         except CodecError as error:
             if not _is_other_schema(error.__cause__):
                 raise

@@ -107,7 +107,7 @@ from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.limit import MAX_VALUES
+from mosaik.schema.calls.limit import MAX_VALUES, CheckedCall
 from mosaik.state_machine.protocol.call_health import NEAR, CallHealth, CallKind
 from mosaik.state_machine.protocol.calls import describe_error, name_of, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -188,6 +188,7 @@ class Runner:
         self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
         self._plain: Final[dict[str, Any]] = {}
+        self._checked: CheckedCall | None = None
         self._staged: Rows | None = None
         self._staged_events: Final[list[tuple[str, bytes]]] = []
 
@@ -224,6 +225,17 @@ class Runner:
     def read_command(self, call: bytes) -> Any:
         """Decode a command under the record that is in force now; see `CommandsInForce.read`."""
         return self.commands.read(call)
+
+    def keep_checked(self, call: CheckedCall) -> None:
+        """Keep a long command for `take_checked`, in place of the one before it."""
+        self._checked = call
+
+    def take_checked(self, encoded: bytes) -> CheckedCall | None:
+        """Return the kept command if it has these bytes. A run may modify it, so it is returned only once."""
+        if (checked := self._checked) is None or checked.encoded != encoded:
+            return None
+        self._checked = None
+        return checked
 
     def with_earliest_keys(self, payloads: list[bytes]) -> list[bytes]:
         """Likewise for `CommandsInForce.with_earliest_keys`."""

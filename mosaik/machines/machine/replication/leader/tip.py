@@ -35,7 +35,7 @@ from mosaik.primitives.session_header import (
     with_effects,
     without_command,
 )
-from mosaik.schema.calls.limit import MAX_VALUES
+from mosaik.schema.calls.limit import MAX_VALUES, CheckedCall
 from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import name_of, text_of
@@ -185,8 +185,10 @@ class Tip(Executor):
         if payload.startswith(PACK_PREFIX):
             return self._run_pack(payload, context, number)
         started = time.perf_counter()
+        is_long = len(payload) > self._call_limit.light_bytes
+        checked = self._runner.take_checked(payload) if is_long else None
         try:
-            command = self._runner.commands.admit(payload)
+            command = self._runner.commands.admit(payload, checked)
         except AdditionNotInForce as error:
             if error.is_retired:
                 self._on_failed(context.cursor.index, payload, error)
@@ -206,8 +208,8 @@ class Tip(Executor):
         evaluated = self._runner.run(self._draft, command, context, self._budget, room)
         self._finish_run(identity, started)
         if evaluated.error is None:
-            if len(payload) > self._call_limit.light_bytes:
-                self._report_size(command, payload)
+            if is_long:
+                self._report_size(command, payload, checked)
             if self._runner.health.failures:
                 self._runner.health.on_success("command", name_of(type(command)))
             return evaluated
@@ -225,11 +227,11 @@ class Tip(Executor):
             self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
 
-    def _report_size(self, command: object, payload: bytes) -> None:
+    def _report_size(self, command: object, payload: bytes, checked: CheckedCall | None) -> None:
         if isinstance(command, InternalCommand):
             return
         try:
-            values = self._call_limit.count(payload)
+            values = checked.values if checked else self._call_limit.count(payload)
         except CodecError:  # A member with other code has counted fewer.
             values = MAX_VALUES
         self._runner.report_size("command", command, len(payload) / MAX_COMMAND_BYTES, values)
