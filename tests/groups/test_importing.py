@@ -156,10 +156,9 @@ async def test_pack_with_an_unknown_outcome_is_not_followed_by_its_rows() -> Non
             future.set_result(None)
         return future
 
+    target = ImportTarget(bytes, submit, can_pack=True)
     with pytest.raises(ImportStopped) as stop:
-        await Import(ImportTarget(lambda _: b"", submit, can_pack=True), 0, 1, None, None).run(
-            [0] * 20
-        )
+        await Import(target, 0, 1, None, None).run([0] * 20)
     assert (sent, stop.value.skip, stop.value.in_doubt) == ([1] * 7 + [8], 7, [*range(8, 16)])
 
 
@@ -175,7 +174,10 @@ class FakeLeader:
         self._patch = patch
 
     async def run(self, rows: list[Any], size: int = 1, on_rejected: Any = None) -> None:
-        target = ImportTarget(lambda _: bytes(size), self._submit, can_pack=False)
+        def encode(_row: object) -> bytes:
+            return bytes(size)
+
+        target = ImportTarget(encode, self._submit, can_pack=False)
         work = Import(target, 0, 1, self.rounds.append, on_rejected)
         with self._patch.context() as patch:
             patch.setattr(asyncio.get_running_loop(), "time", lambda: self._now)
