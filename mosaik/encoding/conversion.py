@@ -435,7 +435,7 @@ def _model_from_wire(part: Record, inner: dict[str, Convert]) -> Convert:
                 if values[name] is UNSET:
                     values[name] = defaults[name]()
                     given.discard(name)
-        extra = dict(values.pop(EXTRA_FIELDS) or ()) if has_extra else None
+        extra = dict[str, Any](values.pop(EXTRA_FIELDS) or ()) if has_extra else None
         if uses_values:
             _use_enum_values(cls, values, given)
         return build(values, given, extra)

@@ -257,7 +257,7 @@ class Tip(Executor):
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             raise refusal
         if len(call) > self._call_limit.light_bytes:
-            self._report_size(command, call)
+            self._report_size(command, call, None)
         return command
 
     def _finish_run(self, identity: Hashable, started: float) -> None:
