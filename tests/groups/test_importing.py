@@ -156,7 +156,10 @@ async def test_pack_with_an_unknown_outcome_is_not_followed_by_its_rows() -> Non
             future.set_result(None)
         return future
 
-    target = ImportTarget(bytes, submit, can_pack=True)
+    def encode(_command: object) -> bytes:
+        return b""
+
+    target = ImportTarget(encode, submit, can_pack=True)
     with pytest.raises(ImportStopped) as stop:
         await Import(target, 0, 1, None, None).run([0] * 20)
     assert (sent, stop.value.skip, stop.value.in_doubt) == ([1] * 7 + [8], 7, [*range(8, 16)])
