@@ -5,11 +5,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from mosaik.errors import CodecError, FrameTooLarge
+from mosaik.errors import FrameTooLarge
 from mosaik.groups.runtime.port import CorePort
 from mosaik.schema.calls.names import NO_NAME
 from mosaik.state_machine.protocol.calls import name_of
-from mosaik.state_machine.protocol.error_site import is_unexpected
 
 log = logging.getLogger("mosaik.groups")
 
@@ -18,8 +17,6 @@ _NOTE: Final = "The query ran on node "
 
 def report_query_failure(port: CorePort, index: int, method: type, error: Exception) -> None:
     """Record and log the exception, and note the node and the index on it for a caller in this process."""
-    if not (is_unexpected(error) or isinstance(error, CodecError)):
-        return
     port.call_health.on_failure("query", name_of(method), error)
     with suppress(AttributeError, TypeError):  # It may be frozen.
         # The application may raise the same object again and again.

@@ -615,8 +615,8 @@ class Runner:
                 self.on_modified(query, names)
             used = 0.0
             if time.perf_counter() > budget.near_from:
-                self.health.on_use("query", name_of(type(query)), "time", used := budget.used())
-            self._latest_query = budget, type(query), used
+                self.health.on_use("query", name_of(query.__class__), "time", used := budget.used())
+            self._latest_query = budget, query.__class__, used
             return result
         finally:
             self.current.transaction = None

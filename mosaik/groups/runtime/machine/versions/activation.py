@@ -70,6 +70,7 @@ from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
 from mosaik.schema.recorded import read_record, structure_of
 from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.error_site import is_unexpected
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 from mosaik.state_machine.values.shapes import ATOMS
@@ -125,11 +126,12 @@ class VersionGate:
             raise QueryOffline(message, query) from error
         except Exception as error:
             self.on_query_failed(query, error)
-            report_query_failure(self._port, self._applier.applied, type(query), error)
+            if is_unexpected(error) or isinstance(error, FrameTooLarge):
+                report_query_failure(self._port, self._applier.applied, query.__class__, error)
             raise
         # The result for a remote caller may still turn out to be unfit.
         if self._port.call_health.failures and not is_remote:
-            self._port.call_health.on_success("query", name_of(type(query)))
+            self._port.call_health.on_success("query", name_of(query.__class__))
         return result
 
     def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:

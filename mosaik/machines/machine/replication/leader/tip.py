@@ -211,7 +211,7 @@ class Tip(Executor):
             if is_long:
                 self._report_size(command, payload, checked)
             if self._runner.health.failures:
-                self._runner.health.on_success("command", name_of(type(command)))
+                self._runner.health.on_success("command", name_of(command.__class__))
             return evaluated
         hindrance = self._hindrance(command, evaluated.error)
         if hindrance is not None and self._defer(hindrance, number is not None):
