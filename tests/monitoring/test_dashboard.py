@@ -144,7 +144,9 @@ async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
         await page.goto(f"http://{network.monitoring_address}/")
         loading = asyncio.create_task(load())
         try:
-            await expect(page.locator("#throughput")).to_contain_text(re.compile(r"Applied[1-9]"))
+            await expect(page.locator("#throughput")).to_contain_text(
+                re.compile(r"Log entries[1-9]")
+            )
             await expect(page.locator("#commands")).to_contain_text(
                 re.compile(r"[1-9][\d.]* per s")
             )

@@ -298,13 +298,13 @@ def session_retry_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
 def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     """`execute_many` returns before the remaining commands are committed."""
 
-    def applied(request: Request, index: int, results: Sequence[Any]) -> None:
+    def applied(request: Request, index: int, results: Sequence[Any], **options: bool) -> None:
         if request._is_whole and not (request.is_feed or request.wrap or request.futures[0].done()):
             count = len(request.commands)
             request.futures[0].set_result(
                 AppliedRange(index, index + count - 1, [results[0]] * count)
             )
-        original(request, index, results)
+        original(request, index, results, **options)
 
     original = Request.on_applied
     patch.setattr(Request, "on_applied", applied)
