@@ -33,8 +33,8 @@ RESERVED_MEMORY: Final = 128 << 20
 #: The bytes of memory per byte of quota. Tiny keys with leases take about twice what they count, and a
 #: snapshot keeps the old values of all that is overwritten meanwhile.
 MEMORY_PER_BYTE: Final = 4
-#: The same if the log is in memory. It is up to twice the size of the store, beside three snapshots.
-MEMORY_PER_BYTE_WITH_LOG: Final = 10
+#: The same if the log is in memory. It grows to several times the size of the store, beside three snapshots.
+MEMORY_PER_BYTE_WITH_LOG: Final = 16
 #: Seconds between two checks, and after an attempt that has failed.
 _INTERVAL: Final = 10.0
 _RETRY_DELAY: Final = 0.25

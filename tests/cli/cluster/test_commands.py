@@ -106,7 +106,7 @@ async def test_status_with_wait_lets_a_member_reach_the_first_commit_index(
 async def test_administration_commands_print_tables_and_json(shell: Shell) -> None:
     peer, address = shell.network.peer, shell.network.addresses[0]
     status = await shell.run("status")
-    assert status.startswith(f"group {shell.group.id.short} (KeyValue, version 2): healthy\n")
+    assert status.startswith(f"group {shell.group.id.short} (KeyValue, version 3): healthy\n")
     assert f"{peer.short}  leader  up, volatile  {address}" in status
     assert await shell.run("member list") in status
     assert "tolerates no failure" in status
@@ -124,7 +124,7 @@ async def test_administration_commands_print_tables_and_json(shell: Shell) -> No
         "points": [{"group": shell.group.id.hex(), "index": shell.group.applied, "time": ANY}],
     }
     assert "exists already" in await shell.run(f"backup a.backup --member {peer.short}", 1)
-    assert await shell.json("upgrade") == {"machine_version": 2, "recorded": []}
+    assert await shell.json("upgrade") == {"machine_version": 3, "recorded": []}
     assert (await shell.json("reconfigure query_timeout=2.5 max_voters=3"))["max_voters"] == 3
     assert shell.group.settings.query_timeout == 2.5
 

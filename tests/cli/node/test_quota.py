@@ -33,7 +33,7 @@ def test_quota_follows_the_lowest_limit_the_number_of_stores_and_the_log() -> No
     limits = [MemoryLimit("machine", 1 << 40, None), MemoryLimit("control group", 512 * MIB, 0)]
     assert fitting_quota(limits, 1, is_log_in_memory=False) == 96 * MIB
     assert fitting_quota(limits, 2, is_log_in_memory=False) == 48 * MIB
-    assert fitting_quota(limits, 1, is_log_in_memory=True) == 38 * MIB
+    assert fitting_quota(limits, 1, is_log_in_memory=True) == 24 * MIB
     assert (
         fitting_quota([MemoryLimit("machine", 128 * MIB, 0)], 1, is_log_in_memory=False) == 8 * MIB
     )
