@@ -32,6 +32,7 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.rows import store as rows
 from mosaik.machines.machine.sweeps import backfills, slices
 from mosaik.primitives import access, entry, idempotency_key, machine_record, peer, ticket
+from mosaik.schema.calls import limit as call_limit
 from mosaik.schema.calls import tree
 from mosaik.state_machine.protocol import events, holds
 from mosaik.storage.snapshots import format as snapshot_format
@@ -61,6 +62,7 @@ def default_of(function: Callable[..., Any], name: str) -> Any:
 #: By the first cell of each row, the numbers that its value shows, in bytes and seconds.
 VALUES: Final[Mapping[str, Sequence[float]]] = {
     "An encoded command": [effects.MAX_COMMAND_BYTES],
+    "The values in a command or query": [call_limit.MAX_VALUES],
     "An encoded command of a `StateMachine`": [entry.MAX_ENTRY_SIZE],
     "Nesting of any command": [depth.MAX_NESTING],
     "A command with its changed rows, events and result": [entry.MAX_ENTRY_SIZE],
