@@ -1,13 +1,14 @@
 """Every way into a group refuses a call with too many values undecoded, and checks a batch in parts."""
 
 import asyncio
+import gc
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from inspect import currentframe
 from traceback import walk_stack
 from typing import Any, Final
-from unittest.mock import Mock
+from unittest.mock import Mock, create_autospec
 
 import pytest
 from msgspec.msgpack import encode
@@ -22,6 +23,7 @@ from mosaik.groups.clients.wire import Kind, Outcome, Request
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.groups.runtime.requests.forwarding import ForwardQueue
+from mosaik.machines.machine.evaluation import budget
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.executor import EffectsExecutor
@@ -201,8 +203,9 @@ async def member_checks_its_own_batch_in_parts(node: Member) -> None:
 
 async def member_checks_the_batch_of_a_client_in_parts(node: Member) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        validate = Mock(wraps=ClientConnection._validate)
-        patch.setattr(ClientConnection, "_validate", lambda *it: validate(*it))
+        original = ClientConnection._validate
+        validate = create_autospec(original, side_effect=original)
+        patch.setattr(ClientConnection, "_validate", validate)
         await send_unchecked(node, Kind.COMMAND, [raw("add", 0, blob=bytes(40_000))] * 3)
     assert [each.args[1] for each in validate.call_args_list] == [[1], [2], [3]]
 
@@ -256,12 +259,23 @@ async def encoding_the_result_of_a_query_is_timed(node: Member) -> None:
         await require_time_limit(lambda: client.query(Shop.listing(1000)), ResultCodec._walk)
 
 
+async def only_the_first_full_collection_is_free(_: Member) -> None:
+    Budget()
+    free = [budget._collections.seconds]
+    for _collection in range(2):
+        gc.collect()
+        free.append(budget._collections.seconds)
+    assert free[0] <= free[1] == free[2]
+
+
 Rule = Callable[[Member], Awaitable[None]]
 RULES: Final[dict[Rule, Change]] = {
     sender_refuses_a_command: edits(CommandCodec.encode_checked, "self._admit", "None"),
     sender_refuses_a_batch: skips(CommandCodec._check_values),
     sender_refuses_a_long_list_without_encoding_it: skips(CallLimit.check_unencoded),
-    client_refuses_a_query: edits(Client._prepare_query, "values.check if", "None if"),
+    client_refuses_a_query: edits(
+        Client[Any, Any, Any]._prepare_query, "values.check if", "None if"
+    ),
     member_refuses_its_own_query: skips(CallLimit.check),
     member_refuses_a_command_of_a_client: edits(
         CommandCodec.check_command, "values.check(command, limit)", "pass"
@@ -283,6 +297,9 @@ RULES: Final[dict[Rule, Change]] = {
     ),
     large_results_are_applied_in_parts: edits(
         EffectsExecutor._must_yield, "self._result_bytes >= _RESULT_BYTES", "False"
+    ),
+    only_the_first_full_collection_is_free: edits(
+        budget._count_collection, 'phase != "stop"', "True"
     ),
     copying_a_result_is_timed: edits(copy_value, "check is not None", "False"),
     encoding_the_result_of_a_command_is_timed: edits(

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import MsgspecError, ValidationError
 
+from mosaik.encoding.annotations import class_in, union_members
 from mosaik.encoding.depth import MAX_NESTING
 from mosaik.encoding.records import fields_of, is_record
 from mosaik.encoding.registered import CONVERTERS
@@ -58,6 +59,17 @@ class CallLimit:
         return self._calls.tree(self._version)
 
     @cached_property
+    def _without_collections(self) -> frozenset[type]:
+        """The classes of the calls that cannot hold a collection."""
+        parts = self._tree.parts.values()
+        names = self._tree.calls.keys() - {
+            it.call for it in parts if it.items or "any" in it.labels
+        }
+        classes = map(class_in, union_members(self._calls.union))
+        structs = (cls for cls in classes if hasattr(cls, "__struct_config__"))
+        return frozenset(cls for cls in structs if cls.__struct_config__.tag in names)
+
+    @cached_property
     def light_bytes(self) -> int:
         """The size up to which a call is below half of the limit, and so needs no scan."""
         nested = {*self._tree.records} - {*self._tree.calls.values()}
@@ -102,6 +114,8 @@ class CallLimit:
 
         It counts less than `count` does, so it refuses no call that is allowed.
         """
+        if call.__class__ in self._without_collections:
+            return
         left, waiting = MAX_VALUES, [call]
         while waiting:
             parts = value = waiting.pop()

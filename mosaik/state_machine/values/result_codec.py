@@ -189,7 +189,7 @@ class ResultCodec:
         try:
             tokens = self._writer.write(result, self._check)[0]
         except Unplanned:
-            tokens = []
+            tokens = list[Any]()
             for part in Writer(self._classes).tokens(result, path):
                 tokens += part
                 self._check()

@@ -133,7 +133,12 @@ def test_long_bytes_and_plain_texts_are_cheap() -> None:
 
 def test_short_call_is_under_half_of_the_limit() -> None:
     size = LIMIT.light_bytes - 40
-    for arguments in ({"wide": [{}] * size}, {"searched": "a" * size}, {"paths": [""] * size}):
+    shapes: list[dict[str, Any]] = [
+        {"wide": [{}] * size},
+        {"searched": "a" * size},
+        {"paths": [""] * size},
+    ]
+    for arguments in shapes:
         assert LIMIT.count(call(**arguments)) < MAX_VALUES / 2
 
 

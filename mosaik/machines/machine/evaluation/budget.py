@@ -1,8 +1,9 @@
 """The limit on the time for which a command or a query may hold the event loop.
 
-It counts the thread's CPU time, so a busy or paused host fails no command. Full garbage collections are left
-out, because their length depends on the rest of the process. Waiting for the page file counts too, because
-a scan may spend nearly all its time on that.
+It counts the thread's CPU time, so a busy or paused host fails no command. The first full garbage collection
+is left out, because its length depends on the rest of the process. A further one counts, because the call's
+own allocations have caused it. Waiting for the page file counts too, because a scan may spend nearly all its
+time on that.
 """
 
 import gc
@@ -20,17 +21,19 @@ _MIN_SECONDS: Final = 0.1
 
 
 class _Collections(threading.local):
-    """The CPU seconds that a thread has spent in full garbage collections."""
+    """The CPU seconds that a thread has spent in full garbage collections that do not count."""
 
     seconds = 0.0
+    is_next_free = False
 
 
 _collections: Final = _Collections()
 
 
 def _count_collection(phase: str, info: dict[str, int]) -> None:
-    if info["generation"] == 2:
+    if info["generation"] == 2 and _collections.is_next_free:
         _collections.seconds += time.thread_time() if phase == "stop" else -time.thread_time()
+        _collections.is_next_free = phase != "stop"
 
 
 def _spent_seconds() -> float:
@@ -43,6 +46,7 @@ class Budget:
     def __init__(self, election_timeout: float = inf) -> None:
         if _count_collection not in gc.callbacks:
             gc.callbacks.append(_count_collection)
+        _collections.is_next_free = True
         self._seconds: Final = max(election_timeout / 4, _MIN_SECONDS)
         self._end: Final = _spent_seconds() + self._seconds
         #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
