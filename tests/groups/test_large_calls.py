@@ -34,7 +34,7 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.web import http_error
 from tests.client.member import Member, member
 from tests.client.test_limits import frame, raw_link, receive
-from tests.planting import Change, edits, skips
+from tests.planting import Change, edits, returns, skips
 
 #: How often a `Probe` was "built".
 SEEN: Final = Counter[str]()
@@ -276,9 +276,9 @@ RULES: Final[dict[Rule, Change]] = {
     client_refuses_a_query: edits(
         Client[Any, Any, Any]._prepare_query, "values.check if", "None if"
     ),
-    member_refuses_its_own_query: skips(CallLimit.check),
+    member_refuses_its_own_query: returns(CallLimit.count, 0),
     member_refuses_a_command_of_a_client: edits(
-        CommandCodec.check_command, "values.check(command, limit)", "pass"
+        CommandCodec.check_command, "values.count(command, limit)", "0"
     ),
     member_refuses_a_query_of_a_client: edits(
         ClientConnection._results, "limit is not None", "False"

@@ -215,20 +215,20 @@ def calls_of_a_pack_count_together() -> None:
 
 
 RULES: Final[dict[Callable[[], None], Change]] = {
-    missing_fields_count: edits(values._Scan._record, "fields.width - count", "0"),
+    missing_fields_count: edits(values._Scan.value, "fields.width - count", "0"),
     late_tag_counts_as_the_widest_member: edits(
         CallLimit.count,
         "self._tree.calls.get(name)",
         "self._tree.calls.get(name) if call[2:3] == b'@' else None",
     ),
-    renamed_field_counts_under_both_names: edits(values._Scan._record, "fields.other", "_PLAIN"),
+    renamed_field_counts_under_both_names: edits(values._Scan._named, "fields.other", "_PLAIN"),
     long_parsed_text_counts_by_its_length: edits(
         values._values_of_long, "place.is_parsed", "False"
     ),
     searched_text_counts_by_the_square_of_its_length: edits(
         values._values_of_long, "place.is_searched", "0"
     ),
-    deep_values_count_more: edits(values._Scan._container, "depth // _LEVELS", "0"),
+    deep_values_count_more: edits(values._Scan.value, "depth // _LEVELS", "0"),
     deep_bytes_count_more: edits(values._values_of_long, "size * depth", "0"),
     equal_hashes_count: returns(values._count_collisions, 0),
     calls_of_a_pack_count_together: edits(CallLimit.count, "name == PACK_NAME", "False"),
