@@ -197,7 +197,8 @@ def test_each_metric_exists() -> None:
     # `tests/monitoring` compares that page with what a node exports.
     reference = (DOCS / "reference" / "metrics.md").read_text("utf-8")
     exported = re.findall(r"^\| `(mosaik_\w+)` \|", reference, re.MULTILINE)
-    assert names_in("Metric") - {*exported, *LIMITS} == set()
+    labels = {"bytes", "changes", "result", "time", "values"}  # of `mosaik_call_limit_used_ratio`
+    assert names_in("Metric") - {*exported, *LIMITS, *labels} == set()
 
 
 def test_rows_with_the_common_warning_are_the_measured_limits() -> None:
