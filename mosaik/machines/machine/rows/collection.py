@@ -90,7 +90,7 @@ class Collection:
 
     def __init__(self, *, is_indexed: bool) -> None:
         self.is_indexed: Final = is_indexed
-        self.count = 0
+        self.count: int = 0
         self.length = 0
         #: The calls of `put` and `delete` on this object.
         self.writes = 0
