@@ -148,6 +148,14 @@ def _endure(number: int) -> Mapping[str, int]:
     return {"minutes": 60}
 
 
+def _turn_over(number: int) -> Mapping[str, int]:
+    """Replace the rows of a ledger ten times, and check that memory and disk stay flat."""
+    rows = ("memory", "file")[number]
+    command = [sys.executable, "-m", "tests.endurance.turnover", "--rows", rows]
+    subprocess.run(command, cwd=ROOT, check=True)
+    return {"turnovers": 10}
+
+
 def _campaign(module: str, *options: str) -> Callable[[int], Mapping[str, int]]:
     """Return the round of a module in `tests.processes` that prints its counters."""
 
@@ -222,6 +230,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         "25 kills, checking that no watcher misses or repeats an event", 1, _clients("watchers", 25)
     ),
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
+    "turnover": SoakPart("ten turnovers of a ledger, in memory and in a file", 2, _turn_over),
     "upgrade": SoakPart(
         "a rolling upgrade on each backend, with a rollback halfway",
         2 * len(_UPGRADED_BACKENDS),
