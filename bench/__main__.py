@@ -18,7 +18,17 @@ from pathlib import Path
 
 import msgspec
 
-from bench import backup, busy, encryption, indexes, machines, many_groups, monitoring, snapshots
+from bench import (
+    backup,
+    busy,
+    encryption,
+    indexes,
+    ledger,
+    machines,
+    many_groups,
+    monitoring,
+    snapshots,
+)
 from bench.applications import bank
 from bench.applications import compare as applications
 from bench.applications.systems import SYSTEMS, add_commit
@@ -63,6 +73,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of `clients` and `keys`")
+    parser.add_argument("--ledger-rows", type=int, default=300_000, help="size of `ledger`")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
@@ -213,6 +224,10 @@ def _calls(options: argparse.Namespace) -> Report:
     return Report.of_tables(run(3 * options.runs))
 
 
+def _ledger(options: argparse.Namespace) -> Report:
+    return Report.of_tables(run_async(ledger.run(options.ledger_rows)))
+
+
 def _keys(options: argparse.Namespace) -> Report:
     return Report.of_tables(keys.run(options.stores[-1], keys=options.keys, commit=options.against))
 
@@ -299,6 +314,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "machines": _machines,
     "indexes": _indexes,
     "calls": _calls,
+    "ledger": _ledger,
     "keys": _keys,
     "snapshots": _snapshots,
     "clients": _clients,
