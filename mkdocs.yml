@@ -85,6 +85,7 @@ nav:
       - how-to/use-timers.md
       - how-to/index-records.md
       - how-to/change-many-rows.md
+      - how-to/keep-a-ledger.md
       - how-to/upgrade-an-application.md
       - how-to/upgrade-from-0.12.md
       - how-to/inspect-the-state.md
