@@ -35,6 +35,7 @@ from mosaik.primitives import access, entry, idempotency_key, machine_record, pe
 from mosaik.schema.calls import limit as call_limit
 from mosaik.schema.calls import tree
 from mosaik.state_machine.protocol import events, holds
+from mosaik.storage.backends.lmdb.engine import LmdbOptions
 from mosaik.storage.snapshots import format as snapshot_format
 from mosaik.streams import manager as stream_manager
 from mosaik.streams import wire as stream_wire
@@ -49,6 +50,7 @@ UNITS: Final = {
     "KiB": 2**10,
     "MiB": 2**20,
     "GiB": 2**30,
+    "TiB": 2**40,
     "million": 10**6,
     "hours": 3600,
     "years": YEAR,
@@ -77,6 +79,9 @@ VALUES: Final[Mapping[str, Sequence[float]]] = {
         queue.MAX_QUEUED_BYTES,
     ],
     "Queries that wait on one member, for any machine": [reads.MAX_WAITING],
+    "The memory of a node": [],
+    "Disk space and inodes": [],
+    "An LMDB store": [LmdbOptions().max_map_size],
     "All timers": [rows.MAX_SCHEDULED_BYTES],
     "The command of one timer": [schedule.MAX_TIMER_COMMAND],
     "All pending and failed tasks": [rows.MAX_SCHEDULED_BYTES],
