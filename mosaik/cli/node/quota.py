@@ -6,9 +6,13 @@ A member never refuses a put by its own memory, because all members must decide 
 replicated state, which a command sets. It applies while no operator has set a quota, and only to the commands
 that follow it in the log.
 
-Each member works out the quota that fits its own memory, and the smallest must be in force. So a member
-lowers the default at once. It raises the default only if every member has said what fits there. An embedded
-member has no opinion, because it cannot know what its application needs.
+Each member works out the quota that fits its own memory. The default is the largest that fits a majority of
+the voters, since those keep the group running. So a small node that joins for a while cannot make the store
+refuse writes; its own status warns of its memory. An embedded member sets no bound, because it cannot know
+what its application needs.
+
+Any voter may propose the default. If some voters do not answer, it changes the default only as far as all
+their possible answers require. So two voters never undo each other's change.
 
 An empty store gets none. A command would keep two clusters that have bootstrapped separately from merging.
 """
@@ -17,11 +21,13 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from operator import lt
 from typing import Any, Final
 
 from mosaik._system.memory import MemoryLimit, memory_limits
 from mosaik._util.loops import run_in_thread
+from mosaik._util.pacing import Backoff
 from mosaik.errors import MosaikError
 from mosaik.groups import Group
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -35,8 +41,10 @@ RESERVED_MEMORY: Final = 128 << 20
 MEMORY_PER_BYTE: Final = 4
 #: The same if the log is in memory. It grows to several times the size of the store, beside three snapshots.
 MEMORY_PER_BYTE_WITH_LOG: Final = 16
-#: Seconds between two checks, and after an attempt that has failed.
+#: Seconds between two checks. With many stores, the second value bounds the node's total effort.
 _INTERVAL: Final = 10.0
+_INTERVAL_PER_STORE: Final = 0.1
+#: Seconds before the first repeat of a check that has failed or was incomplete.
 _RETRY_DELAY: Final = 0.25
 
 
@@ -62,39 +70,56 @@ async def keep_default_quotas(groups: Sequence[Group[Any, Any, Any]]) -> None:
 
 async def _keep(running: RunningGroup, stores: int) -> None:
     state, read_default = running.state, internals_of(running.machine).default_quota
+    interval = max(_INTERVAL, _INTERVAL_PER_STORE * stores)
+    retries = Backoff(_RETRY_DELAY, interval)
+    state.fitting_quota = None
     while not running.has_ended:
-        pause = _RETRY_DELAY
+        pause = retries.next()
         # The group may be offline or in an older version, or no thread may be available.
         with suppress(MosaikError, RuntimeError):
             await state.online.until(bool)
             limits = await run_in_thread(memory_limits)
-            fit = fitting_quota(limits, stores, is_log_in_memory=running.is_volatile)
-            state.fitting_quota = fit
-            while running.host.applier.is_suspended or (current := read_default()) is None:
+            state.fitting_quota = fitting_quota(
+                limits, stores, is_log_in_memory=running.is_volatile
+            )
+            while running.host.applier.is_suspended or read_default() is None:
                 await state.applied.until(partial(lt, state.applied.value))
-            quota = await _choose(running, fit, current)
-            if quota != current:
+            fits = await _fits_of_voters(running)
+            current = None if running.host.applier.is_suspended else read_default()
+            if current is not None and (quota := choose_quota(fits, current)) != current:
                 await running.requests.execute(SetDefaultQuota(quota))
-                message = f"set the default quota to {quota >> 20:,} MiB, which fits the memory"
+                size = f"{quota >> 20:,} MiB" if quota else "none"
+                message = f"set the default quota to {size}, which fits the memory of most voters"
                 running.activity.record("default_quota", message, quota=quota)
-            pause = _INTERVAL
+            if None not in fits:  # A voter that has just started will soon answer.
+                retries.reset()
+                pause = interval
         await asyncio.sleep(pause)
 
 
-async def _choose(running: RunningGroup, fit: int, current: int) -> int:
-    """Return the default quota that should be in force, given the one that fits this member."""
-    if fit in (0, current):
+async def _fits_of_voters(running: RunningGroup) -> list[int | None]:
+    """Return the quota that fits each voter, or None for one that does not say. A learner asks nobody."""
+    own, statuses = running.node.peer, running.mesh.statuses
+    if own in _voters(running):
+        await statuses.refresh()
+    if own not in (voters := _voters(running)):
+        return []
+    replies = [statuses.recent(peer) for peer in voters if peer != own]
+    return [running.state.fitting_quota, *(it.fitting_quota if it else None for it in replies)]
+
+
+def _voters(running: RunningGroup) -> list[bytes]:
+    return [each.peer for each in running.view.configuration.voters] if running.view else []
+
+
+def choose_quota(fits: Sequence[int | None], current: int) -> int:
+    """Return the default quota, given what fits each voter. 0 means no limit, and None is unknown."""
+    if not fits:
         return current
-    if current == 0 or fit < current:
-        return fit
-    statuses = running.mesh.statuses
-    await statuses.refresh()
-    if running.view is None:
-        return current
-    for member in running.view.configuration.members:
-        if member.replica.peer != running.node.peer:
-            reply = statuses.recent(member.replica.peer)
-            if reply is None or not reply.has_quorum:
-                return current
-            fit = min(fit, reply.fitting_quota or fit)
-    return fit
+
+    def for_majority(unknown: float) -> float:
+        ranked = sorted((unknown if it is None else it or inf for it in fits), reverse=True)
+        return ranked[len(fits) // 2]
+
+    quota = min(max(current or inf, for_majority(unknown=0)), for_majority(unknown=inf))
+    return 0 if quota == inf else int(quota)

@@ -362,8 +362,8 @@ class StatusReply(_Message, frozen=True, tag=41):
     is_busy: bool = False
     #: The methods that are close to a limit on the sender, or keep failing there.
     calls: Annotated[tuple[CallReport, ...], Meta(max_length=2 * MAX_REPORTS)] = ()
-    #: The default quota of a `KeyValue` store that fits the sender's memory, or 0 if it does not say.
-    fitting_quota: Count = 0
+    #: The default quota of a `KeyValue` store that fits the sender's memory. 0 is no limit, None unknown.
+    fitting_quota: Count | None = 0
 
 
 class DrainTasks(_Message, frozen=True, tag=42):

@@ -92,8 +92,8 @@ class GroupState:
         self.configuration: Watch[Configuration] = Watch(Configuration())
         #: Whether `mosaik node` has found that the files on disk differ from the code that runs.
         self.has_outdated_code = False
-        #: The default quota that `mosaik node` has found to fit this member's memory, or 0.
-        self.fitting_quota = 0
+        #: The default quota that fits this member's memory: 0 for no limit, and None until it is measured.
+        self.fitting_quota: int | None = 0
         #: Returns the last measurement of the node's memory and disks.
         self.resources: Callable[[], tuple[ResourceReport, ...]] = tuple
         #: The other members whose logs are on the same database server.

@@ -80,7 +80,7 @@ LIMITS: Final = {
     "quota_bytes": (
         "The bytes of the store",
         "it refuses to grow",
-        "Delete keys, or raise the quota with `mosaik kv quota`.",
+        "Delete keys, or raise the quota: the default one with more memory, any with `mosaik kv quota`.",
     ),
     "schema_bytes": (
         "The bytes of the machine's schema",

@@ -113,7 +113,7 @@ class Store:
         if self.is_full:
             remedy = "raise the quota with `mosaik kv quota`"
             if not self.quota:
-                remedy = "give the members more memory, which raises this default quota"
+                remedy = f"give the voters more memory, which raises this default, or {remedy}"
             raise KeyValueRejected(
                 "quota",
                 f"the store has {self.size:,} bytes and its quota is {self.quota_in_force:,}, so it "
@@ -200,11 +200,8 @@ class Store:
         """
         if self.import_id:
             return []
-        history, put_item, has_quota = (
-            self.history,
-            self.items.put,
-            self.quota or self.default_quota,
-        )
+        history, put_item = self.history, self.items.put
+        has_quota = self.quota or self.default_quota
         events: list[StoredEvent] = []
         sizes: list[int] = []
         results: list[int | Outcome] = []

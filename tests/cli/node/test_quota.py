@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
@@ -95,59 +95,92 @@ def test_planted_bug_is_detected(
         check()
 
 
-async def test_smallest_member_decides_and_the_quota_rises_once_all_have_more(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    fits = {"0": 3000, "1": 1000, "2": 2000}
-    checks: list[str] = []
-    keep = quota._keep
+class Members:
+    """Members of one store. Each has the quota that fits it in `fits`, or is embedded."""
 
-    def fit(*_: object, **__: object) -> int:
+    def __init__(self, world: World) -> None:
+        self.fits: dict[str, int] = {}
+        self.groups: dict[str, Group[Any, Any, Any]] = {}
+        self.tasks: dict[str, asyncio.Task[None]] = {}
+        self._checks: list[str] = []
+        self._world = world
+
+    async def start(self, **fits: int | None) -> None:
+        config = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200)
+        for name, fit in fits.items():
+            stage = (await self._world.node()).groups.with_key(KEY).with_state_machine(KeyValue())
+            group = stage.with_log_storage(FakeStore()).with_consensus_config(config).join()
+            self.groups[name] = group
+            if fit is not None:
+                self.fits[name] = fit
+                self.tasks[name] = asyncio.create_task(quota._keep(group._running, 1), name=name)
+        for group in self.groups.values():
+            await group.when().online()
+
+    async def stop(self, name: str) -> None:
+        self.tasks[name].cancel()
+        del self.fits[name]
+        await self.groups.pop(name).close()
+
+    def fit(self, *_: object, **__: object) -> int:
         task = asyncio.current_task()
         assert task is not None
-        checks.append(task.get_name())
-        return fits[task.get_name()]
+        self._checks.append(task.get_name())
+        return self.fits[task.get_name()]
 
-    async def after_checks() -> set[int]:
-        checks.clear()
-        await until(lambda: all(checks.count(name) >= 3 for name in fits))
-        return {(await KV(each).usage()).quota for each in groups}
+    async def quota(self) -> int:
+        """Return the quota once every member has checked it a few times."""
+        self._checks.clear()
+        await until(lambda: all(self._checks.count(name) >= 3 for name in self.fits))
+        return (await KV(self.groups["a"]).usage()).quota
 
+    async def put(self) -> None:
+        await KV(self.groups["a"]).put("key", b"")
+
+
+@pytest.fixture
+async def members(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
+    members = Members(world := World())
     monkeypatch.setattr(quota, "_INTERVAL", 0.02)
-    monkeypatch.setattr(quota, "fitting_quota", fit)
-    world, config = (
-        World(),
-        fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200),
-    )
-    groups: list[Group[Any, Any, Any]] = []
-    for _ in fits:
-        stage = (await world.node()).groups.with_key(KEY).with_state_machine(KeyValue())
-        groups.append(stage.with_log_storage(FakeStore()).with_consensus_config(config).join())
-    tasks = [
-        asyncio.create_task(keep(each._running, 1), name=name)
-        for name, each in zip(fits, groups, strict=True)
-    ]
-    try:
-        await until(lambda: {*checks} == {*fits})
-        assert (await KV(groups[0]).usage()).quota == 0, "an empty store gets no command"
-        await KV(groups[0]).put("a", b"")
-        assert await after_checks() == {1000}
-        applied = max(each.applied for each in groups)
-        assert await after_checks() == {1000}
-        assert max(each.applied for each in groups) == applied, "the members do not take turns"
-        fits["1"] = 9000
-        assert await after_checks() == {2000}
-        tasks[1].cancel()
-        await groups[1].close()
-        del fits["1"], groups[1]
-        await groups[0].when().online()
-        fits["2"] = 9000
-        assert await after_checks() == {2000}, "the missing member may have less"
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        await world.close()
+    monkeypatch.setattr(quota, "_INTERVAL_PER_STORE", 0)
+    monkeypatch.setattr(quota, "fitting_quota", members.fit)
+    yield members
+    for task in members.tasks.values():
+        task.cancel()
+    await asyncio.gather(*members.tasks.values(), return_exceptions=True)
+    await world.close()
+
+
+async def test_default_quota_fits_a_majority_of_the_voters(members: Members) -> None:
+    await members.start(a=3000, b=1000, c=2000)
+    await until(lambda: all(each._running.state.fitting_quota for each in members.groups.values()))
+    assert (await KV(members.groups["a"]).usage()).quota == 0, "an empty store gets no command"
+    await members.put()
+    assert await members.quota() == 2000
+    applied = max(each.applied for each in members.groups.values())
+    assert await members.quota() == 2000
+    assert max(each.applied for each in members.groups.values()) == applied, "nobody takes turns"
+    members.fits["b"] = 9000
+    assert await members.quota() == 3000
+    await members.stop("b")
+    assert await members.quota() == 3000, "the missing voter may still have more"
+    members.fits.update(a=1000, c=1500)
+    assert await members.quota() == 1500
+
+
+async def test_small_member_that_comes_and_goes_changes_no_quota(members: Members) -> None:
+    await members.start(a=9000, b=9000, c=9000)
+    await members.put()
+    await members.start(laptop=100)
+    assert await members.quota() == 9000
+    await members.stop("laptop")
+    assert await members.quota() == 9000
+
+
+async def test_majority_of_embedded_voters_has_no_default_quota(members: Members) -> None:
+    await members.start(a=None, b=None, sidecar=100)
+    await members.put()
+    assert await members.quota() == 0
 
 
 @needs_linux("the limits of memory")
