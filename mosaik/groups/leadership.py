@@ -65,6 +65,10 @@ _DELAY_RESET_AFTER: Final = 2 * _MAX_DELAY
 _MAX_FIT_TIMEOUTS: Final = 30
 #: A member with one of these problems would hand the leadership on.
 _UNABLE: Final = DISABLING | {"diverged", "cluster_lost"}
+#: Unserved logs belong to other groups, and a node's limits do not depend on where the leaders are.
+_NO_OBSTACLES: Final = frozenset(
+    ("unserved_logs", "limit_nearly_reached", "memory_low", "disk_low")
+)
 
 #: The fit of a voter's code, and its reluctance.
 Rank = tuple[Fit, int]
@@ -241,5 +245,4 @@ def _can_lead(status: StatusReply | None, required_index: int) -> bool:
 def _is_ready(status: StatusReply | None, required_index: int) -> bool:
     if status is None or not _can_lead(status, required_index):
         return False
-    # Unserved logs belong to other groups, and a node's limits do not depend on where the leaders are.
-    return all(code in ("unserved_logs", "limit_nearly_reached") for code in status.problems)
+    return _NO_OBSTACLES.issuperset(status.problems)

@@ -11,6 +11,7 @@ import pytest
 
 from mosaik import Machine, Operator, Table, backfill, command, errors
 from mosaik._system.limits import count_open_files
+from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.config import ClientsSection
 from mosaik.coordination import KV
 from mosaik.groups import LimitReport, manager
@@ -117,6 +118,8 @@ async def test_quota_warns_before_it_is_reached() -> None:
             await kv.put(key, bytes(size))
             codes.append([each.code for each in (await group.inspect()).problems])
         assert codes == [[], ["limit_nearly_reached"], ["quota_reached"]]
+        obstacle = _find_obstacle(await group.inspect(), 1, 0)
+        assert obstacle is None, "a rolling restart brings more memory"
 
 
 async def test_status_warns_of_clients_and_counts_those_of_one_identity(

@@ -9,16 +9,18 @@ from typing import Any
 
 import pytest
 
-from mosaik import Network
+from mosaik import GroupKey, Network
 from mosaik._system.disk_space import Volume, measure_volume
 from mosaik._system.memory import MemoryLimit
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.groups import Group, ResourceReport
+from mosaik.groups.leadership import _is_ready
 from mosaik.groups.status import resources
+from mosaik.groups.status.build import describe_to_peer
 from mosaik.machines import KeyValue, Map
 from mosaik.machines.key_value import Put
 from tests.groups.fakes import World
-from tests.groups.runtime.snapshots.harness import join, running
+from tests.groups.runtime.snapshots.harness import QUICK, join, running
 from tests.groups.test_group import close_all
 from tests.groups.test_status import codes, report_with, three
 from tests.monitoring.endpoint import Vault
@@ -71,6 +73,36 @@ async def test_state_that_leaves_no_room_for_its_snapshot_is_reported(
         assert ('rows = "file"' in report.problems[0].remedy) == (kind == "Machine")
         assert str(tmp_path) in report.problems[1].message
     assert caplog.text.count("Memory is low") == 1
+
+
+async def room_after_overwrites(groups: list[Group[Any, Any, Any]]) -> int:
+    """Overwrite one value with 2 MiB in each group, and return the MiB of disk that snapshots need."""
+    for group in groups:
+        await group.when().online()
+        await group.execute_many([Map.Insert("key", bytes(MIB // 8))] * 16)
+    for _ in range(2):  # The first measurement may have begun too early.
+        await measured_anew(groups[0])
+    return measured(groups[0])["disk"].snapshot_room // MIB
+
+
+async def measured_anew(group: Group[Any, Any, Any]) -> None:
+    earlier = measured(group).get("disk")
+    await until(lambda: measured(group).get("disk") is not earlier)
+
+
+async def test_log_that_no_snapshot_will_follow_needs_no_room(tmp_path: Path) -> None:
+    async with running(tmp_path, Map(str, bytes), enabled=False) as group:
+        assert await room_after_overwrites([group]) == 0
+
+
+async def test_logs_of_many_small_groups_do_not_add_up(tmp_path: Path) -> None:
+    async with Network("test", data_dir=tmp_path) as network:
+        stages = [network.groups().with_key(GroupKey.generate()) for _ in range(3)]
+        stored = [
+            it.with_state_machine(Map(str, bytes)).with_log_storage("sqlite") for it in stages
+        ]
+        groups = [each.with_consensus_config(QUICK).join() for each in stored]
+        assert await room_after_overwrites(groups) == 2
 
 
 async def test_volume_without_inodes_is_reported_until_it_has_some(
@@ -146,6 +178,7 @@ async def test_shortage_of_another_member_is_reported_but_holds_up_no_restart(wo
         ("member_resources_low", node.peer.hex())
     ]
     assert _find_obstacle(report, 3, 0) is None
+    assert _is_ready(describe_to_peer(short._running), 0), "leaders are still spread"
     await close_all([group for _, _, group in replicas])
 
 

@@ -80,11 +80,17 @@ _RENEWALS: Final = (
 #: What follows when a member is refused for its ticket.
 _AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
 
-#: The part of `CATALOG` that is about calls, timers, tasks, idempotency keys, code, settings, renewals and
-#: the backup. None is a reason to put off a restart, which may deploy the fix.
+#: The part of `CATALOG` that is about calls, timers, tasks, idempotency keys, limits, code, settings,
+#: renewals and the backup. None is a reason to put off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     **BACKUP_PROBLEMS,
     **RESOURCE_PROBLEMS,
+    "quota_reached": (
+        "critical",
+        "The store has {size:,} bytes and its quota is {quota:,}, so it refuses to grow.",
+        "Delete keys, or raise the quota: the default one with more memory, any with `mosaik kv quota`. "
+        "Writes then continue by themselves.",
+    ),
     "idempotency_keys_full": (
         "critical",
         "{holder} has {count:,} idempotency keys and its limit is {limit:,} ({share}), so its "
@@ -326,12 +332,6 @@ CATALOG: Final = {
         "No leader with a quorum is known, although a majority of the voters is reachable.",
         "An election should end within seconds. If it does not, check the other members' status "
         "and the network between them.",
-    ),
-    "quota_reached": (
-        "critical",
-        "The store has {size:,} bytes and its quota is {quota:,}, so it refuses to grow.",
-        "Delete keys, or raise the quota: the default one with more memory, any with `mosaik kv quota`. "
-        "Writes then continue by themselves.",
     ),
     "snapshot_missing": (
         "critical",

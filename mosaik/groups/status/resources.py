@@ -59,7 +59,8 @@ class _Needs:
     #: An open log of each store that has a size limit of its own, by the store's URL.
     bounded_stores: dict[str, OpenedLog] = field(default_factory=dict[str, OpenedLog])
 
-    def add(self, running: RunningGroup) -> None:
+    def add(self, running: RunningGroup, growth: int) -> None:
+        """Count a group whose state may have grown by some bytes since its last snapshot."""
         opened, inventory = running.opened, running.snapshots.inventory
         written = [running.node.data_dir]
         if opened is not None:
@@ -71,8 +72,6 @@ class _Needs:
         self.directories.update(dict.fromkeys(filter(None, written), 0))
         if inventory is None or not running.machine.supports_snapshots:
             return
-        # The state has grown by no more than the commands since its last snapshot, as a rule.
-        growth = running.snapshots.bytes_since_snapshot
         last = running.view.snapshot if running.view is not None else None
         stored = growth + (last.size if last is not None else 0)
         self.memory += _state_memory(running, default=running.snapshots.last_size + growth)
@@ -80,6 +79,14 @@ class _Needs:
             self.memory += stored
         elif directory := _local_directory(inventory.archive.store.url):
             self.directories[directory] += stored
+
+
+def _growth(running: RunningGroup) -> int:
+    """Return the most that a state has grown since its last snapshot, as a rule: the commands since.
+
+    Without regular snapshots, those add up for ever and say nothing about the state.
+    """
+    return running.snapshots.bytes_since_snapshot if running.snapshots.policy.enabled else 0
 
 
 def _state_memory(running: RunningGroup, default: int) -> int:
@@ -186,9 +193,11 @@ class ResourceWatch:
         interval: float,
     ) -> None:
         while True:
-            needs = _Needs()
-            for number, running in enumerate(list(self._groups), 1):
-                needs.add(running)
+            needs, groups = _Needs(), list(self._groups)
+            # Most commands overwrite. So the growth of many groups would add up to far too much.
+            busiest = max(groups, key=_growth, default=None)
+            for number, running in enumerate(groups, 1):
+                needs.add(running, _growth(running) if running is busiest else 0)
                 if number % _GROUPS_PER_TURN == 0:
                     await asyncio.sleep(0)
             with suppress(RuntimeError, MemoryError):  # No thread can be started just now.
