@@ -11,7 +11,7 @@ from mosaik._util import validation
 from mosaik.client import dispatcher
 from mosaik.config import BackupSection, ClientsSection
 from mosaik.encoding import depth
-from mosaik.etcd import call, grpc, http2, watch
+from mosaik.etcd import call, grpc, http2, importer, watch
 from mosaik.etcd import kv as etcd_kv
 from mosaik.etcd import server as etcd_server
 from mosaik.groups import ConsensusConfig, credential
@@ -35,6 +35,7 @@ from mosaik.primitives import access, entry, idempotency_key, machine_record, pe
 from mosaik.schema.calls import limit as call_limit
 from mosaik.schema.calls import tree
 from mosaik.state_machine.protocol import events, holds
+from mosaik.state_machine.values import keys as table_keys
 from mosaik.storage.backends.lmdb.engine import LmdbOptions
 from mosaik.storage.snapshots import format as snapshot_format
 from mosaik.streams import manager as stream_manager
@@ -83,7 +84,9 @@ VALUES: Final[Mapping[str, Sequence[float]]] = {
     "Disk space and inodes": [],
     "An LMDB store": [LmdbOptions().max_map_size],
     "All timers": [rows.MAX_SCHEDULED_BYTES],
+    "A `Decimal` as a key": [table_keys._MAX_DIGITS],
     "The command of one timer": [schedule.MAX_TIMER_COMMAND],
+    "The delay of a timer": [schedule.MAX_DELAY],
     "All pending and failed tasks": [rows.MAX_SCHEDULED_BYTES],
     "The arguments of one task, or the command that it returns": [definition._MAX_TASK_CALL],
     "The `concurrency` of a task": [tasks._MAX_CONCURRENCY],
@@ -131,6 +134,7 @@ VALUES: Final[Mapping[str, Sequence[float]]] = {
         etcd_kv._MAX_TXN_OPERATIONS,
         etcd_kv._MAX_TXN_PARTS,
     ],
+    "The leases of an [import from etcd](../how-to/move-from-etcd.md)": [importer.MAX_LEASES],
     "Connections to a member": [etcd_server.MAX_CONNECTIONS, grpc.MAX_STREAMS],
     "Connections that have yet to send a request": [etcd_server.MAX_OPENING, call.REQUEST_TIMEOUT],
     "The headers of a gRPC call": [http2._MAX_INCOMPLETE_BYTES],
