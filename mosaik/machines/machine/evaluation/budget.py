@@ -4,6 +4,9 @@ It counts the thread's CPU time, so a busy or paused host fails no command. The 
 is left out, because its length depends on the rest of the process. A further one counts, because the call's
 own allocations have caused it. Waiting for the page file counts too, because a scan may spend nearly all its
 time on that.
+
+A process that gets a small part of a core would so hold its loop beyond the election timeout. So a call also
+ends once it has been running for most of that timeout. One long wait, as at a debugger's prompt, is left out.
 """
 
 import gc
@@ -18,6 +21,12 @@ from mosaik.storage.page_file import page_waits
 
 #: The least limit, in seconds. The first call of a method may have to import a module.
 _MIN_SECONDS: Final = 0.1
+#: The limit on the elapsed time: this multiple of the other limit, and at least these seconds.
+_ELAPSED_FACTOR: Final = 3
+_MIN_ELAPSED: Final = 1.5
+#: Seconds between two measurements of the elapsed time. If more than `_PAUSE` pass, they do not count.
+_STEP: Final = 0.05
+_PAUSE: Final = 0.3
 
 
 class _Collections(threading.local):
@@ -51,6 +60,8 @@ class Budget:
         self._end: Final = _spent_seconds() + self._seconds
         #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
         self._check_from = time.perf_counter() + self._seconds
+        #: The elapsed seconds that count, and up to when.
+        self._elapsed, self._measured_at = self._seconds, self._check_from
         #: Before this time, `used` cannot be above `NEAR`.
         self.near_from: Final = time.perf_counter() + NEAR * self._seconds
         self.is_exhausted = False
@@ -71,8 +82,12 @@ class Budget:
         if not self.is_exhausted:
             if (now := time.perf_counter()) < self._check_from:
                 return
-            if (left := self._end - _spent_seconds()) > 0:
-                self._check_from = now + left
+            if now - self._measured_at < _PAUSE:
+                self._elapsed += now - self._measured_at
+            self._measured_at = now
+            left = self._end - _spent_seconds()
+            if left > 0 and self._elapsed < max(_ELAPSED_FACTOR * self._seconds, _MIN_ELAPSED):
+                self._check_from = now + min(left, _STEP)
                 return
             self.is_exhausted = True
         raise TimeLimitExceeded(

@@ -39,7 +39,8 @@ a.setdefault(k, v()); a.update(o); b.update(o); a.update(x=v()); a[k].append(i);
 a[k] = a.pop(k); [a.pop(x) for x in a]; [x.append(1) for x in a.values() if type(x) is list]
 [(x, k in a and a.__setitem__(k, v())) for x in a.values()]"""
 RANGES: Final = """a.delete_range(stop=k, limit=i); a.delete_range(after=k, reverse=True, limit=2)
-a.delete_range(prefix=k); a.delete_range(start=k, stop='b'); [(x, a.delete_range(after=x, limit=1)) for x in a]"""
+a.delete_range(prefix=k); a.delete_range(start=k, stop='b')
+[(x, a.delete_range(after=x, limit=1)) for x in a]"""
 DICT_READS: Final = f"{MAP_READS}; list(reversed(a.items())); repr(a.keys()); a.fromkeys('ab')"
 SET_READS: Final = """a.union(o, b); a.intersection(o, b); a.difference(o); a.symmetric_difference(o)
 a.issubset(o); a.issuperset(o); a.isdisjoint(o); frozenset(o) - a; frozenset(o) & a; a | [1]; [1] - a"""
