@@ -46,6 +46,7 @@ class AppliedRange(IndexRange, Generic[R]):
     A `Group`'s batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is
     appended in slices, in order. Other entries, such as a membership change, may lie between two slices,
     where a leader change has interrupted the batch, and between any two commands of a `Client`'s batch.
+    On a `Machine`, other callers' commands may also come between those of a batch that has run for 50 ms.
 
     Attributes:
         results: The state machine's result for each command, in order.

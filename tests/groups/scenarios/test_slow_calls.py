@@ -57,6 +57,11 @@ class Meter(Machine, name="meter"):
         take_long(label)
         return self.add()
 
+    @command
+    def dawdle(self) -> int:
+        time.sleep(SLOW / 10)
+        return self.add()
+
     @query
     def value(self) -> int:
         return self.total
@@ -306,6 +311,58 @@ async def test_slow_commands_keep_their_place_before_a_fed_one() -> None:
         outcomes = await asyncio.gather(*crunches, return_exceptions=True)
         assert isinstance(outcomes[-1], int)
         assert outcomes[-1] < await fed
+
+
+async def test_slow_commands_of_a_member_that_feeds_do_not_fail(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with trio() as group:
+        leader, other = group.groups[:2]
+        must_defer = Fairness.must_defer
+
+        def feed_after_deferral(fairness: Fairness, session: int) -> bool:
+            if is_deferred := must_defer(fairness, session):
+                asyncio.get_running_loop().call_soon(leader.feed, Meter.add())
+            return is_deferred
+
+        monkeypatch.setattr(Fairness, "must_defer", feed_after_deferral)
+        await leader.feed(Meter.add())
+        await other.execute(Meter.add())
+        crunches = [leader.execute(Meter.crunch("")) for _ in range(8)]
+        outcomes = await asyncio.gather(
+            *crunches, other.execute(Meter.add()), return_exceptions=True
+        )
+        assert [each for each in outcomes if isinstance(each, Exception)] == []
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+@pytest.mark.parametrize("kind", ["client", "follower"])
+async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
+    kind: str, is_batch: bool
+) -> None:
+    async with trio() as group:
+        slow, other = await group.caller(kind), await group.connect()
+        count, writes = 120, 0
+
+        async def write() -> None:
+            nonlocal writes
+            while True:
+                await other.execute(Meter.add())
+                writes += 1
+                await asyncio.sleep(SLOW / 10)
+
+        writer = asyncio.create_task(write())
+        await until(lambda: writes > 0)
+        if is_batch:
+            totals = (await slow.execute_many([Meter.dawdle()] * count, timeout=60)).results
+        else:
+            calls = [slow.execute(Meter.dawdle(), timeout=60) for _ in range(count)]
+            totals = await asyncio.gather(*calls)
+        await abandon([writer])
+        assert totals == sorted({*totals})
+        assert await other.query(Meter.value()) - writes in (count, count + 1)
+        assert group.groups[0].log_position.index - writes < 4 * count
+        assert not any(it._running.port.activity.counters.proposals_rejected for it in group.groups)
 
 
 BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {

@@ -105,8 +105,8 @@ def test_held_commands_count_against_the_limit_of_the_queue(
 
 
 BUGS: dict[str, Change] = {
-    "leader": edits(OwnSession._on_skipped, "str(outcome), True", "str(outcome), False"),
-    "client": edits(Dispatcher._take, " and self._is_deferred", " and False"),
+    "leader": edits(OwnSession._on_skipped, "str(outcome), 1", "str(outcome), 0"),
+    "client": edits(Dispatcher._take, " and self._window", " and False"),
 }
 
 

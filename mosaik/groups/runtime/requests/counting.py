@@ -14,7 +14,7 @@ from mosaik.errors import (
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.activity import Counters
 from mosaik.groups.runtime.machine.idempotency import KeysFull
-from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
+from mosaik.groups.runtime.machine.session_table import CachedResult, Deferred, Skipped
 from mosaik.primitives.session_header import command_of
 from mosaik.schema.calls.pack import PACK_PREFIX
 from mosaik.state_machine.values.result_codec import is_error
@@ -45,6 +45,8 @@ def _is_pack(payload: bytes) -> bool:
 def _count_irregular(
     counters: Counters, payload: bytes, result: object, *, is_repeat: bool
 ) -> None:
+    if isinstance(result, Deferred) or result is Skipped.OUT_OF_ORDER:
+        return  # The client repeats the command, and that attempt counts.
     if isinstance(result, CachedResult):
         if command_of(payload) is None:  # Such as the end of a session.
             return

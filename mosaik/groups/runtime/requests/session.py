@@ -17,6 +17,7 @@ session.
 
 Each attempt of a *deferred* command is logged, and may be repeated for as long as a member restarts. So only
 that command is repeated. Those behind it are *held* outside the queue until a command has an outcome.
+The leader may soon defer the next one, so they then go in rounds, each twice as large as the one before.
 """
 
 import asyncio
@@ -24,6 +25,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
+from sys import maxsize
 from typing import Any, Final
 
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown, TooManyKeys
@@ -53,6 +55,8 @@ class _Execution:
     """A request until it has an outcome. ``sequence`` is that of its first command, or 0 until it is sent."""
 
     attempt: Request | None = None
+    #: The position in the request at which the attempt ends.
+    attempt_end = 0
     sequence = 0
     is_in_doubt = False
     has_had_grace = False
@@ -98,7 +102,8 @@ class OwnSession:
         self.has_failed = False
         #: Why the last attempt failed, unless a command has been applied since.
         self._reason = ""
-        self._is_deferred = False
+        #: After a deferral, the most commands in the next round. 0 if there is no such limit.
+        self._window = 0
         #: The number and the bytes of the held commands, which count against the limits of the queue.
         self.held = self.held_size = 0
 
@@ -109,7 +114,7 @@ class OwnSession:
         execution = _Execution(request, key, timeout, self._clock())
         self.executions.append(execution)
         self.due = min(self.due, execution.deadline)
-        if self._is_deferred:
+        if self._window:
             self._hold(request)
             self._wake()  # for its deadline
         else:
@@ -117,8 +122,8 @@ class OwnSession:
 
     def release(self) -> None:
         """Let the next `retry` queue the held commands too."""
-        if self._is_deferred:
-            self._is_deferred, self.has_failed = False, bool(self.executions)
+        if self._window:
+            self._window, self.has_failed = 0, bool(self.executions)
             self.held = self.held_size = 0
             self._wake()
 
@@ -152,17 +157,22 @@ class OwnSession:
         self.due = max(min(deadlines, default=inf), now + _TICK)
 
     def retry(self) -> None:
-        """Queue all executions again. Call it after a failure, before anything else is queued or sent."""
+        """Queue the executions again. Call it after a failure, before anything else is queued or sent."""
         self.has_failed = False
         self.held = self.held_size = 0
+        room = self._window or maxsize
         for execution in self.executions:
             self._withdraw(execution)
-            if execution.request.is_settled:
+            request = execution.request
+            if request.is_settled:
                 continue
-            if self._is_deferred and execution is not self.executions[0]:
-                self._hold(execution.request)
+            if room > 0:
+                self._attempt(execution, room)
             else:
-                self._attempt(execution)
+                self._hold(request)
+            room -= len(request.payloads) - request.settled
+        if room > 0:
+            self._window = 0
 
     def give_up_all(self, reason: str) -> None:
         while self.executions:
@@ -175,17 +185,18 @@ class OwnSession:
             execution.request.fail(error)
         self.release()
 
-    def _attempt(self, execution: _Execution) -> None:
+    def _attempt(self, execution: _Execution, limit: int = maxsize) -> None:
+        """Queue an execution's unfinished commands: at most ``limit``, unless it has never been sent."""
         request, done = execution.request, execution.request.settled
         # The first attempt shares the lists, so a command that joins it also joins the execution.
         payloads = request.payloads[done:] if done else request.payloads
-        if self._is_deferred and execution.sequence:
-            payloads = payloads[:1]
+        if len(payloads) > limit and execution.sequence:
+            payloads = payloads[:limit]
         report = partial(self._on_outcomes, execution, done)
         attempt = Request(request.commands, payloads, request.futures, report, is_whole=True)
         attempt.wrap, attempt.validate = partial(self._wrap, execution, done), request.validate
         attempt.is_open, request.is_open = request.is_open, False
-        execution.attempt = attempt
+        execution.attempt, execution.attempt_end = attempt, done + len(payloads)
         self._enqueue(attempt)
 
     def _wrap(
@@ -211,8 +222,8 @@ class OwnSession:
 
     def _on_applied(self, sequence: int, index: int, results: Sequence[Any]) -> None:
         self._reason = ""
-        if self._is_deferred:
-            self.release()
+        if self._window:
+            self._window += len(results)
         while self.executions and (first := self.executions[0]).sequence:
             request = first.request
             at = first.sequence + request.settled - sequence
@@ -244,7 +255,8 @@ class OwnSession:
             if isinstance(outcome, Skipped | Deferred):
                 self._on_skipped(execution, outcome)
                 break
-            self.release()
+            if self._window:
+                self._window += 1
             if not isinstance(outcome, CachedResult):
                 request.on_applied(index, [outcome])
             elif isinstance(outcome.result, KeysFull):
@@ -262,7 +274,7 @@ class OwnSession:
         has_ended = outcome is Skipped.NO_SESSION
         reason = "this node's session has expired" if has_ended else "an earlier command failed"
         if isinstance(outcome, Deferred):
-            reason, self._is_deferred = str(outcome), True
+            reason, self._window = str(outcome), 1
         elif outcome is Skipped.NO_COMMAND:
             reason = "its idempotency key had just expired"
         self._on_failure(skipped, reason, is_unknown=False)
@@ -305,8 +317,10 @@ class OwnSession:
         executions = self.executions
         while executions and executions[0].request.is_settled:
             self._withdraw(executions.popleft())
-        if self._is_deferred and not executions:
+        if not self._window:
+            return
+        if not executions:
             self.release()
-        elif self._is_deferred and executions[0].attempt is None:
-            self.has_failed = True  # The first of the held commands takes its place.
+        elif (first := executions[0]).attempt is None or first.request.settled >= first.attempt_end:
+            self.has_failed = True  # The round is over, so `retry` starts the next.
             self._wake()

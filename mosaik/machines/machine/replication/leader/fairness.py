@@ -6,7 +6,9 @@ skips the later commands of that session without running them, and their sender 
 
 So a session is deferred once its slow commands have taken `_TURN` seconds, if another caller is waiting. Its
 next attempt always runs. Fast commands are never counted, and a caller that is alone is never deferred.
-Nor is a member while a command of ``feed`` is queued. That has no session, so it would overtake its sender's.
+
+A command of ``feed`` has no session, so it would overtake its sender's deferred commands, which must then
+fail. So no member is deferred while one is queued, or once this node has run one: the next may be on its way.
 """
 
 from collections.abc import Callable, Iterable
@@ -34,6 +36,7 @@ class Fairness:
         self._queued = queued
         self._decode = decode
         self.seconds: Final[dict[int, float]] = {}
+        self.has_seen_feed = False
 
     def charge(self, session: int, seconds: float) -> None:
         self.seconds[session] = self.seconds.get(session, 0.0) + seconds
@@ -44,6 +47,8 @@ class Fairness:
             return False
         del self.seconds[session]
         is_member, has_others = session % 2 == 1, False
+        if is_member and self.has_seen_feed:
+            return False
         for header, call in map(unwrap, self._queued()):
             if header is None and is_member and self._may_be_fed(call):
                 return False
