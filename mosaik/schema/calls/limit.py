@@ -27,12 +27,14 @@ from mosaik.schema.calls.values import (
     TooDeep,
     TooMany,
     count_values,
+    has_searched_text,
 )
 
 #: The most values in a call, as `count_values` counts them.
 MAX_VALUES: Final = 100_000
 #: The short calls of a pack are not scanned. They count as one value for this many bytes.
 _PACKED_BYTES: Final = 16
+_PATTERN_REMEDY: Final = ". For a text of thousands of characters, start its pattern with ^"
 
 _ARRAYS: Final = frozenset((list, tuple, set, frozenset, deque))
 _MAPS: Final = frozenset((dict, Counter, OrderedDict))
@@ -141,10 +143,13 @@ class CallLimit:
         return f"{calls.kind} of {calls.machine}"
 
     def _too_many(self, name: str) -> FrameTooLarge:
+        parts = (part for part in self._tree.parts.values() if part.call == name)
+        remedy = _PATTERN_REMEDY if has_searched_text(parts) else ""
         return FrameTooLarge(
             f"the {self._describe(name)} has more than {MAX_VALUES:,} values, so decoding it would "
             f"hold up the members. A record counts as {1 + RECORD_VALUES} and its fields, and other "
             "costly values count as several too. Split it into several calls, or pass bulk data as bytes"
+            + remedy
         )
 
 

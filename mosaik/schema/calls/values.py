@@ -141,6 +141,11 @@ def _place_of_call(record: Record) -> _Place:
     return _Place(frozenset([Part("", "", Slot(), records={record.layout: record})]))
 
 
+def has_searched_text(parts: Iterable[Part]) -> bool:
+    """Return True if one of these parts has a pattern for which the square of a text's length counts."""
+    return _Place(frozenset(parts)).is_searched
+
+
 def count_values(call: bytes, record: Record | None, limit: int) -> int:
     """Count the values of a call. Raise `TooMany` beyond ``limit``, or `TooDeep`.
 

@@ -127,6 +127,12 @@ def test_limit_allows_exactly_its_number_and_the_error_names_the_call() -> None:
         LIMIT.check(call(numbers=[0] * (room + 1)))
 
 
+def test_text_that_is_too_long_for_its_pattern_is_refused_with_a_remedy_that_works() -> None:
+    with pytest.raises(FrameTooLarge, match=r"start its pattern with \^"):
+        LIMIT.check(call(searched="a" * 6000))
+    assert not is_refused(call(matched="a" * 6000))
+
+
 def test_long_bytes_and_plain_texts_are_cheap() -> None:
     assert added(blob=bytes(2 << 20), text="a" * (2 << 20)) < MAX_VALUES / 50
 
