@@ -132,11 +132,14 @@ class KeyType:
             return "convert it"
         if not issubclass(given.__class__, tuple):
             return "write a tuple of one item as (item,)"
-        items = zip(self._tuples[0].items, given, strict=False)
-        misfits = (
-            of._remedy(it) for of, it in items if of._convert(it, is_bound=True) is _NO_MATCH
-        )
-        return next(misfits, "convert it")
+        for of, item in zip(self._tuples[0].items, given, strict=False):
+            if of._convert(item, is_bound=True) is not _NO_MATCH:
+                continue
+            if of._tuples:
+                return of._remedy(item)
+            found = item.__class__.__name__
+            return f"it has {found} in place of {of}, so convert that item or check their order"
+        return "convert it"
 
     def _convert(self, key: Any, *, is_bound: bool) -> Any:
         if key.__class__ in self.exact or (is_bound and key is None):

@@ -140,6 +140,14 @@ def test_lookup_of_an_impossible_key_misses_only_if_it_is_sorted_among_the_keys(
     each_form(tuple[Kind, Decimal], check)
 
 
+def test_error_names_the_item_of_a_bound_that_does_not_fit() -> None:
+    def check(table: Any) -> None:
+        with pytest.raises(TypeError, match="it has str in place of datetime"):
+            table.range(prefix=("ann",))
+
+    each_form(tuple[datetime, str], check)
+
+
 def test_prefix_may_end_in_the_first_items_of_a_tuple_of_fixed_length() -> None:
     def check_fixed(table: Any) -> None:
         table.update({("a", (tenant, (1, 2)), 3): 0 for tenant in ("x", "xy")})
