@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from math import inf
 from typing import Any, Final, Generic, TypeVar, cast, overload
 
@@ -259,7 +259,7 @@ class MachineHarness(Generic[M_co]):
         If a timer's command raises anything but `Rejected`, time stops there and the exception is raised.
         As in a group, that timer is tried again after a delay, so call this again to go on.
         """
-        end, runner = self._time_ms + round(seconds * 1000), self._runner
+        end, runner = self._time_ms + _milliseconds_in(seconds), self._runner
         while runner is not None and (timer := runner.next_timer()) and timer.due_ms <= end:
             self._fire_next_timer(runner)
         self._time_ms = end
@@ -497,6 +497,12 @@ class MachineHarness(Generic[M_co]):
     def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
         if changed := _differing(before, _state_of(self._machine)):
             raise StateChanged(f"{subject} changed {changed}")
+
+
+def _milliseconds_in(seconds: float | timedelta) -> int:
+    if isinstance(seconds, timedelta):
+        raise ConfigError("advance takes seconds; pass the total_seconds() of the timedelta")
+    return round(seconds * 1000)
 
 
 def _milliseconds_of(start: object) -> int:

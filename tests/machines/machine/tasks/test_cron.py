@@ -78,6 +78,12 @@ def test_harness_refuses_start_without_time_zone(start: Any) -> None:
         MachineHarness(Bare, start=start)
 
 
+def test_harness_refuses_to_advance_by_a_timedelta() -> None:
+    month: Any = timedelta(days=31)
+    with pytest.raises(ConfigError, match="pass the total_seconds"):
+        MachineHarness(Bare).advance(month)
+
+
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("zone", "hour", "moved"),
