@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from mosaik.groups.bonds.bootstrap_guard import format_some
-from mosaik.state_machine.protocol.call_health import MAX_REPORTS, CallReport
+from mosaik.state_machine.protocol.call_health import MAX_REPORTS, TIME_REMEDY, CallReport
 
 #: This part of `CATALOG`.
 CALL_PROBLEMS: Final = {
@@ -26,10 +26,7 @@ CALL_PROBLEMS: Final = {
     ),
 }
 
-_FEWER_ROWS: Final = (
-    "Touch fewer rows per call: read in pages with Table.range(limit=...), keep a running sum, or use a "
-    "@backfill. Or raise election_timeout, of which the limit is a quarter."
-)
+_FEWER_ROWS: Final = f"{TIME_REMEDY}."
 _SMALLER_CALLS: Final = "Send the data in several calls."
 
 #: What each `LimitName` is, and its remedy.

@@ -26,6 +26,12 @@ LimitName = Literal["time", "bytes", "values", "changes", "result"]
 
 #: The part of a limit above which a call is recorded.
 NEAR: Final = 0.5
+#: What the error and the status advise for a call that takes too long.
+TIME_REMEDY: Final = (
+    "Touch fewer rows per call: pass a limit to Table.range or delete_range, keep a running sum, send a "
+    "long list in several calls, or use a @backfill. Or raise election_timeout, of which the limit is a "
+    "quarter"
+)
 #: The most reports of each of the two problems.
 MAX_REPORTS: Final = 8
 #: Seconds after its latest such call for which a method is reported.

@@ -16,7 +16,7 @@ from math import inf
 from typing import Final
 
 from mosaik.errors import TimeLimitExceeded
-from mosaik.state_machine.protocol.call_health import NEAR
+from mosaik.state_machine.protocol.call_health import NEAR, TIME_REMEDY
 from mosaik.storage.page_file import page_waits
 
 #: The least limit, in seconds. The first call of a method may have to import a module.
@@ -92,6 +92,5 @@ class Budget:
             self.is_exhausted = True
         raise TimeLimitExceeded(
             f"it ran for more than {self._seconds:g} s, which delays the heartbeats, and had no effect. "
-            "Do not wait or do I/O in it. Touch fewer rows per call, as with Table.range(limit=...), "
-            "or let a @backfill visit all of them. Or raise election_timeout, of which the limit is a quarter"
+            f"Do not wait or do I/O in it. {TIME_REMEDY}"
         )
