@@ -158,7 +158,7 @@ def _sorted_record(
 
 def _fields(cls: Any) -> tuple[str, ...]:
     if issubclass(cls, msgspec.Struct):
-        return cls.__struct_fields__
+        return tuple(cls.__struct_fields__)
     if is_dataclass(cls):
         return tuple(field.name for field in fields(cls))  # excludes class variables
     return ()

@@ -143,7 +143,8 @@ class UnknownFields:
         by_name = {f"field{number}": field for number, field in enumerate(fields)}
         cls: Any
         if isinstance(part, inspect.NamedTupleType):
-            cls = namedtuple("Skeleton", [*by_name], defaults=[None] * len(fields))
+            define: Callable[..., Any] = namedtuple  # mypy would demand literal arguments
+            cls = define("Skeleton", [*by_name], defaults=[None] * len(fields))
             cls.__hash__ = object.__hash__
         else:
             cls = msgspec.defstruct(

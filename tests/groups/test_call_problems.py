@@ -262,7 +262,8 @@ async def test_slow_query_of_a_client_counts_once_with_the_encoding_of_its_resul
         for part in 0.1, 0.3, 0.3, 0.6:
             await client.query(Meter.listing(part * limit))
         (report,) = (await node.group.inspect()).calls
-        assert (report.count, report.used) == (3, pytest.approx(0.9))
+        assert report.count == 3
+        assert report.used == pytest.approx(0.9)
 
 
 @pytest.fixture

@@ -68,8 +68,15 @@ async def keep_default_quotas(groups: Sequence[Group[Any, Any, Any]]) -> None:
     await asyncio.Event().wait()
 
 
+def _default_quota(running: RunningGroup) -> int | None:
+    """Return the default quota in force, or None while the store is empty or cannot be read."""
+    if running.host.applier.is_suspended:
+        return None
+    return internals_of(running.machine).default_quota()
+
+
 async def _keep(running: RunningGroup, stores: int) -> None:
-    state, read_default = running.state, internals_of(running.machine).default_quota
+    state = running.state
     interval = max(_INTERVAL, _INTERVAL_PER_STORE * stores)
     retries = Backoff(_RETRY_DELAY, interval)
     state.fitting_quota = None
@@ -82,10 +89,10 @@ async def _keep(running: RunningGroup, stores: int) -> None:
             state.fitting_quota = fitting_quota(
                 limits, stores, is_log_in_memory=running.is_volatile
             )
-            while running.host.applier.is_suspended or read_default() is None:
+            while _default_quota(running) is None:
                 await state.applied.until(partial(lt, state.applied.value))
             fits = await _fits_of_voters(running)
-            current = None if running.host.applier.is_suspended else read_default()
+            current = _default_quota(running)
             if current is not None and (quota := choose_quota(fits, current)) != current:
                 await running.requests.execute(SetDefaultQuota(quota))
                 size = f"{quota >> 20:,} MiB" if quota else "none"

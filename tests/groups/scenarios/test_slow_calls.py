@@ -167,7 +167,8 @@ async def test_write_waits_for_at_most_two_slow_queries(
 async def test_write_passes_the_slow_queries_of_a_plain_state_machine() -> None:
     async with trio(SlowCounter) as group:
         client = await group.connect()
-        values = [each.query(Counter.Value()) for each in (client, *group.groups) for _ in range(5)]
+        callers: list[Any] = [client, *group.groups]
+        values = [each.query(Counter.Value()) for each in callers for _ in range(5)]
         await until_ran(1)
         assert await waited_for(lambda: client.execute(Counter.Increment(1))) <= 2
         await abandon(values)

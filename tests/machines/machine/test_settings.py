@@ -254,7 +254,8 @@ def test_local_attribute_is_neither_saved_nor_undone(monkeypatch: pytest.MonkeyP
     orders.execute(Orders.run("self.calls += 1; Orders.runs += 1; self.queue = []"))
     with pytest.raises(Rejected):
         orders.execute(Orders.run("self.calls += 1; raise Rejected('no')"))
-    assert (orders.machine.calls, Orders.runs, orders.machine.queue) == (2, 1, [])
+    queue: Any = orders.machine.queue  # The command has stored another type.
+    assert (orders.machine.calls, Orders.runs, queue) == (2, 1, [])
     assert [*orders.machine.snapshot()] == before
     assert digest_of(orders.machine) == digest_of(MachineHarness(Orders).machine)
 

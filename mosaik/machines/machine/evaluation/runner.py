@@ -635,9 +635,9 @@ class Runner:
             record("query", name_of(query), "time", budget.used())
         return encoded
 
-    def report_size(self, kind: CallKind, call: object, size: float, values: int) -> None:
+    def report_size(self, kind: CallKind, call: Any, size: float, values: int) -> None:
         """Record the ``values`` in a large call, and the part of the limit on its bytes that it takes."""
-        method = name_of(type(call))
+        method = name_of(call.__class__)
         self.health.on_use(kind, method, "bytes", size)
         self.health.on_use(kind, method, "values", values / MAX_VALUES)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit, View
@@ -172,7 +172,8 @@ class MachineLeader:
 
     def _name_of(self, command: object) -> str:
         if not isinstance(command, bytes):
-            return name_of(type(command))
+            cls: Any = type(command)
+            return name_of(cls)
         # Only a declared name is certain to be no data.
         is_declared = not self._runner.definition.undeclared_name(command)
         return name_in(command) if is_declared else NO_NAME

@@ -4,7 +4,7 @@ import random
 from collections import Counter
 
 from mosaik.groups.runtime.machine.keys.shares import COUNTERS, SLICES, Limit, Shares
-from mosaik.groups.status import problems
+from mosaik.groups.status.limits import NEARLY_FULL
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 
 LIMITS = KeyLimits(3000, 2400)
@@ -54,5 +54,5 @@ def test_keys_without_a_caller_count_only_against_the_table() -> None:
 
 def test_default_share_of_a_scope_holds_a_hundred_keys_a_second_without_a_warning() -> None:
     counted_ms = DEFAULT_KEY_LIMITS.period_ms * (SLICES + 1) // SLICES + 1
-    warning_from = problems._NEARLY_FULL * Limit.SCOPE.of(DEFAULT_KEY_LIMITS.count)
+    warning_from = NEARLY_FULL * Limit.SCOPE.of(DEFAULT_KEY_LIMITS.count)
     assert 100 * counted_ms / 1000 < warning_from
