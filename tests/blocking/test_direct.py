@@ -157,6 +157,25 @@ def test_lone_query_stays_on_its_thread_and_sees_the_last_write(
     assert len(hops) == 1
 
 
+@pytest.mark.parametrize("consistency", Consistency)
+def test_lone_query_behind_a_slow_one_is_answered_in_its_turn(
+    reader: AnyClient, monkeypatch: pytest.MonkeyPatch, consistency: Consistency
+) -> None:
+    total, run, had_turn = reader.query(Echo.value()), ClientConnection._query, list[bool]()
+
+    def run_after_slow_query(connection: ClientConnection, *arguments: Any) -> None:
+        if not had_turn:
+            connection._scheduler.record("another caller", object, 0.1)
+        had_turn.append(connection._turn is not None)
+        run(connection, *arguments)
+
+    monkeypatch.setattr(ClientConnection, "_query", run_after_slow_query)
+    hops = record_hops(monkeypatch)
+    assert reader.query(Echo.value(), consistency) == total
+    assert had_turn == [False, True]
+    assert not hops
+
+
 def test_later_frames_carry_the_index_of_a_direct_result(node: Node, reader: AnyClient) -> None:
     written = node.group.execute(Echo.add())
     assert reader.query(Echo.one()) == 1
