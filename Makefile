@@ -19,7 +19,7 @@ HOSTS_STAMP := $(HOSTS)/.installed-$(KEY)
 HOSTS_INSTALL := $(HOSTS)/bin/python -m pip install --quiet --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-landing test-slow test-all test-macos test-windows test-etcd test-hosts test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-landing test-slow test-all test-macos test-windows test-etcd test-hosts test-deploy test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -31,6 +31,7 @@ help:
 	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
 	@echo "make test-hosts        run mosaik in uvicorn, gunicorn, uWSGI, Flask, Django, Celery, Jupyter and PyInstaller"
+	@echo "make test-deploy       run the image, Compose, testcontainers and the unit on real Docker and systemd, and cut the power"
 	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
 	@echo "make test-windows      run the portable tests on Windows' Python under Wine"
 	@echo "make check             check format, lint, types and imports; changes nothing"
@@ -78,6 +79,10 @@ test-etcd: $(DEV_STAMP) $(CLIENTS_STAMP) $(NODE_CLIENT)
 test-hosts: $(HOSTS_STAMP)
 	@$(HOSTS_INSTALL) --no-build-isolation --no-deps --force-reinstall .
 	@$(HOSTS)/bin/python -m pytest -v -rfEs -W ignore::ResourceWarning -o python_files='with_*.py' tests/hosts $(ARGS)
+
+# It is not part of CI. A test whose engine or privilege is missing is skipped, and says why.
+test-deploy: $(DEV_STAMP)
+	@$(BIN)/python -m pytest -v -rfEsP -o python_files='with_*.py' tests/deploy/real $(ARGS)
 
 # It needs the package index, and the oldest and the newest supported Python on the path.
 test-release: $(DEV_STAMP)
