@@ -264,7 +264,7 @@ groups:
           description: "Check `mosaik task list`, and run `mosaik task release` unless this is a copy for testing."
 
       - alert: MosaikTasksPilingUp
-        expr: mosaik_problems{code=~"task_paused|task_unknown|task_hung|tasks_overdue"} > 0
+        expr: mosaik_problems{code=~"task_paused|task_unknown|task_awaits_code|task_hung|tasks_overdue"} > 0
         for: 5m
         labels:
           severity: warning

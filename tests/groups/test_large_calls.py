@@ -14,11 +14,11 @@ import pytest
 from msgspec.msgpack import encode
 
 from mosaik import Machine, command, query
-from mosaik.client.client import Client
 from mosaik.errors import FrameTooLarge, MosaikError, TimeLimitExceeded
 from mosaik.groups.bonds.wire import Forward, ForwardRefused
 from mosaik.groups.clients.connection import ClientConnection
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.query_codec import QueryCodec
 from mosaik.groups.clients.wire import Kind, Outcome, Request
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
@@ -273,9 +273,7 @@ RULES: Final[dict[Rule, Change]] = {
     sender_refuses_a_command: edits(CommandCodec.encode_checked, "self._admit", "None"),
     sender_refuses_a_batch: skips(CommandCodec._check_values),
     sender_refuses_a_long_list_without_encoding_it: skips(CallLimit.check_unencoded),
-    client_refuses_a_query: edits(
-        Client[Any, Any, Any]._prepare_query, "values.check if", "None if"
-    ),
+    client_refuses_a_query: edits(QueryCodec.encode_checked, "values.check if", "None if"),
     member_refuses_its_own_query: returns(CallLimit.count, 0),
     member_refuses_a_command_of_a_client: edits(
         CommandCodec.check_command, "values.count(command, limit)", "0"

@@ -86,7 +86,7 @@ async def steady_writer(cluster: Cluster, name: str) -> AsyncGenerator[None]:
 
 
 def without_checks(client: AnyClient) -> AnyClient:
-    client._commands._values = client._commands._admit = client._query_limit = None
+    client._commands._values = client._commands._admit = client._queries._values = None
     return client
 
 

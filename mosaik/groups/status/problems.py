@@ -68,7 +68,13 @@ _PAUSE_REASONS: Final = {
 }
 
 #: A member that reports only these is not unhealthy, which would hold up a rolling restart.
-_CURED_BY_DEPLOY: Final = ("code_changed", "task_hung", "task_delays_node", "limit_nearly_reached")
+_CURED_BY_DEPLOY: Final = (
+    "code_changed",
+    "task_awaits_code",
+    "task_hung",
+    "task_delays_node",
+    "limit_nearly_reached",
+)
 #: Nor is one that reports these, which concern only its clients.
 _RENEWALS: Final = (
     "credential_expiring",
@@ -183,6 +189,12 @@ BACKGROUND_PROBLEMS: Final = {
         "coroutines still take {count:,} of the slots of its concurrency.",
         "Restart this node to free them. Give the task's calls timeouts, or declare it with "
         "process=True, so that it can be killed.",
+    ),
+    "task_awaits_code": (
+        "warning",
+        "{tasks} cannot start a process on {member}, because {file} differs from the code that runs there.",
+        "Deploy the files with `mosaik reload` or a restart, or put the old ones back. The calls wait, and "
+        "use up no attempts.",
     ),
     "task_delays_node": (
         "warning",
@@ -629,6 +641,9 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if (runner := running.host.leader.task_runner) is not None:
         for name, count in runner.hung_functions().items():
             yield problem("task_hung", name=name, count=count)
+        for name, path in runner.waiting_functions().items():
+            tasks = f"The task {name}"
+            yield problem("task_awaits_code", tasks=tasks, member="this node", file=path)
         if names := runner.delaying_functions():
             yield problem("task_delays_node", names=", ".join(names))
 
@@ -883,6 +898,8 @@ def _member_problems(
         yield problem("calls_refused", peer, reason=f"the status of {name} says why")
     if member.bonded and "code_changed" in reported:
         yield problem("code_changed", peer, member=name)
+    if member.bonded and "task_awaits_code" in reported:
+        yield problem("task_awaits_code", peer, tasks="A task", member=name, file="a file")
     if member.bonded and not {"task_hung", "task_delays_node"}.isdisjoint(reported):
         yield problem("member_task_slow", peer, member=name)
     if member.bonded and (due := [code for code in reported if code in _RENEWALS]):

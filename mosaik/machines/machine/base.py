@@ -520,10 +520,12 @@ def runner_of(machine: StateMachine[Any, Any, Any]) -> Runner | None:
     return machine._mosaik_runner if isinstance(machine, Machine) else None  # pyright: ignore[reportPrivateUsage]
 
 
-def definition_of(cls: Any, types: tuple[Any, ...]) -> Definition:
-    """Return the definition with this `Definition.origin`."""
-    definition: Definition = cls._Machine__define(types)
-    return definition
+def bare_machine(cls: Any, types: tuple[Any, ...]) -> tuple[Machine, Definition]:
+    """Return an instance with this `Definition.origin`, and its definition. `__init__` is not called."""
+    machine: Any = Machine.__new__(cls)
+    if types:
+        machine._Machine__specialize(types)
+    return machine, machine._Machine__definition
 
 
 def _no_schema_text(_version: int) -> dict[str, str]:

@@ -20,11 +20,11 @@ if __name__ == "__main__":  # The other imports take a while.
     gc.disable()  # `run_node` enables it when the groups are joined.
 
 from mosaik._system.stdin import open_stdin
+from mosaik._util.code_files import CodeFiles, Stamp
 from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.app import run_command
 from mosaik.cli.config import load_config
 from mosaik.cli.node.controls import Controls
-from mosaik.cli.node.host.code_files import CodeFiles, Stamp
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
 from mosaik.cli.node.run import run_node
 from mosaik.cli.node.stdio import EventWriter
@@ -53,6 +53,7 @@ class _Supervised(Controls):
         self._launch: Final = launch
         self._notify: Final = EventWriter().report
         self._files: Final = CodeFiles(launch.directory)
+        CodeFiles.of_process = self._files
         self._code_names: Final = _code_names(self.load())
         self._may_start: Final = asyncio.Event()
         self._reading: asyncio.Task[None]
@@ -81,6 +82,7 @@ class _Supervised(Controls):
         with suppress(ConfigError, OSError):  # The successor will report it.
             if _code_names(self.load()) == self._code_names:
                 os.chdir(self._launch.directory)  # The previous release may be deleted.
+                self._files.accept()
                 return Notice.UNCHANGED
         return Notice.CHANGED
 

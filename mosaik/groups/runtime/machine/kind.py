@@ -69,6 +69,10 @@ class TaskRunner(Protocol):
         """Count by name the functions that were told to stop a while ago, and still run."""
         ...
 
+    def waiting_functions(self) -> dict[str, str]:
+        """Return the functions whose processes would run another release, each with a file that differs."""
+        ...
+
     def delaying_functions(self) -> list[str]:
         """Return the names of the functions that ran on threads while the event loop was late."""
         ...

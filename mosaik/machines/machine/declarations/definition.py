@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 import msgspec
 
+from mosaik._util.code_files import CodeFiles
 from mosaik.encoding.annotations import (
     annotations_within,
     class_in,
@@ -146,7 +147,7 @@ class Definition:
         listed: Mapping[type, Listed],
         arguments: tuple[Any, ...] = (),
     ) -> None:
-        #: From these, another process gets the same definition; see `definition_of`.
+        #: From these, another process gets the same definition; see `bare_machine`.
         self.origin: Final = cls, arguments
         self._bindings = bind_variables(cls, arguments)
         self._name = cls.__name__
@@ -185,6 +186,9 @@ class Definition:
         for each in self.rejections:
             require_describable(each)
         self.tasks: Final = tasks
+        has_children = any(task.options.process for task in tasks.values())
+        #: The release that the child processes of tasks must run, if there are any.
+        self.code_files: Final = CodeFiles.around(cls.__module__) if has_children else None
         self.task_handlers: Final[dict[type, Handler]] = {}
         #: By a task's name, what passes an error and a call to its `on_failure`.
         self.failure_handlers: Final[dict[str, Callable[[str, Any], Any]]] = {}
@@ -320,7 +324,8 @@ class Definition:
             # An inherited method builds the call of its own class, which a subclass may have extended.
             is_own = type(command) in self._recorded
             codec = self.command_codec if is_own else Codec[Any](type(command))
-            if is_too_deep(encoded := codec.encode_checked(command)):
+            admit = self.command_limit.check if verb == "return" else None
+            if is_too_deep(encoded := codec.encode_checked(command, admit)):
                 raise CodecError("it is nested too deeply")
             if verb == "schedule":
                 encoded = codec.encode_canonical(command, keep_zones=True)

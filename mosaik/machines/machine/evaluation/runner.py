@@ -222,6 +222,10 @@ class Runner:
         """The memory that the caches of decoded values take."""
         return self._workspace.codec.cached_bytes + self._in_force.codec.cached_bytes
 
+    @property
+    def machine(self) -> Any:
+        return self._machine
+
     def read_command(self, call: bytes) -> Any:
         """Decode a command under the record that is in force now; see `CommandsInForce.read`."""
         return self.commands.read(call)

@@ -6,20 +6,29 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
+from functools import cached_property, partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final
 
 from mosaik._util.spans import active_context
 from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
-from mosaik.errors import Rejected
+from mosaik.errors import ConfigError, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.machines.machine.processes.messages import Call, Raised, Returned
+from mosaik.machines.machine.processes.group_calls import GroupCalls
+from mosaik.machines.machine.processes.messages import (
+    Call,
+    GroupCall,
+    GroupReply,
+    OtherRelease,
+    Raised,
+    Returned,
+)
 from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
 from mosaik.machines.machine.tasks.retry import with_jitter
 from mosaik.machines.machine.tasks.run import LiveRun, with_group
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
@@ -35,6 +44,7 @@ class Execution:
     Attributes:
         stopped: Done when the function has returned or raised. Its result is the outcome to propose.
         error: The exception of a run that has failed.
+        differing_file: The file of another release that the function's process needed, if any.
         before_call: Awaited directly before the function is called.
         is_on_thread: True while a thread runs the function.
         cpu_seconds: Afterwards, how long that thread has computed.
@@ -53,6 +63,8 @@ class Execution:
         self._coroutine: asyncio.Task[None] | None = None
         self.stopped: Final[asyncio.Future[FinishRun | FailRun]] = self._loop.create_future()
         self.error: BaseException | None = None
+        self.differing_file = ""
+        self._sent_record: MachineRecord | None = None
         self.before_call: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         self.is_on_thread = False
         self.cpu_seconds = 0.0
@@ -148,11 +160,28 @@ class Execution:
             current = codec.encode(self._runner.read_command(call))
             return Call(with_group(self._run, None), current, group.node_name, active_context())
 
-        reply = await self._pool.run(self.task.name, make_call, group)
+        async def answer(call: GroupCall) -> GroupReply:
+            return await self._group_calls.answer(call, group, self._new_record)
+
+        reply = await self._pool.run(self.task.name, make_call, answer)
+        if isinstance(reply, OtherRelease):
+            self.differing_file = reply.path
+            raise ConfigError(
+                f"{reply.path} has changed since the machine was imported, so the task's process "
+                "would run other code. Restore the file, or import the machine again"
+            )
         if isinstance(reply, Raised):
             self._raised = reply
             return (reply, None) if reply.is_in_result else (None, reply.rebuild())
         return None if reply.value is None else reply, None
+
+    @cached_property
+    def _group_calls(self) -> GroupCalls:
+        return GroupCalls(self._runner.machine)
+
+    def _new_record(self) -> MachineRecord | None:
+        sent, self._sent_record = self._sent_record, self._runner.record
+        return None if sent is self._sent_record else self._sent_record
 
     async def _call_in_thread(self, function: Callable[[], object]) -> _Ending:
         endings = asyncio.Queue[_Ending]()
@@ -191,6 +220,6 @@ class Execution:
         if isinstance(result, Raised):
             raise result.rebuild()
         if isinstance(result, Returned):
-            # The child may have imported newer code than this. Its command then waits for the rollout.
+            self._group_calls.check_command(result.value)
             return bytes(result.value)
         return self._runner.definition.encode_returned(result)

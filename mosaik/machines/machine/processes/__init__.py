@@ -7,6 +7,11 @@ machine, and then runs one function at a time. The node and the child take turns
 `messages` gets exactly one in reply. A child that is interrupted in its turn is killed, and never reused.
 It belongs to a `ProcessTree`, so it ends with the node however that ends, and so does what it has started.
 
+**A child runs the release of its node, or does not run.** `imports` compares each file with that release
+before it is executed, also in the middle of a run. If one differs, the child says so and is killed. The
+leader hands the run over, which costs no attempt. `waiting` holds that function until the file matches again,
+or a deploy replaces the node. `group_calls` treats the child's calls like those of a client.
+
 `pool` decides which child runs a call, `handle` is the node's side of one child, and `child` is the other.
 
 The pool of `concurrent.futures` breaks as a whole if one process is killed. Pebble's and AnyIO's can end one

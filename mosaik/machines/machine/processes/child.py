@@ -11,24 +11,27 @@ from contextlib import suppress
 from contextvars import copy_context
 from inspect import isawaitable
 from multiprocessing import current_process
-from pathlib import Path
-from threading import RLock
+from threading import Event, RLock
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from mosaik._system.descriptors import track_socket
 from mosaik._system.signals import STOP_SIGNALS, reset_signals_after_fork
 from mosaik._util.application import module_files
 from mosaik._util.spans import enter_context
+from mosaik._util.validation import Seconds
 from mosaik.errors import GroupTerminated
-from mosaik.machines.machine.base import definition_of
+from mosaik.machines.machine.base import bare_machine
 from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.processes.group_calls import GroupCalls
+from mosaik.machines.machine.processes.imports import ImportGuard
 from mosaik.machines.machine.processes.messages import (
     GREETING,
     MAIN_ALIAS,
     PROCESS_NAME,
     Call,
     GroupCall,
+    OtherRelease,
     Prepare,
     Raised,
     Returned,
@@ -37,6 +40,7 @@ from mosaik.machines.machine.processes.messages import (
     write_frame,
 )
 from mosaik.machines.machine.tasks.run import with_group
+from mosaik.primitives.idempotency_key import IdempotencyKey
 
 
 class _Node:
@@ -52,6 +56,8 @@ class _Node:
         sys.stdout = sys.stderr
         self._reported_files: set[str] = set()
         self._module_count = 0
+        self._pid: Final = os.getpid()
+        self._sending: Final = RLock()
         self._output.write(b"\n" + GREETING)
         self._output.flush()
 
@@ -59,48 +65,61 @@ class _Node:
         return pickle.loads(read_frame(self._input))  # noqa: S301 - it comes from the parent
 
     def send(self, message: object) -> None:
-        count = len(sys.modules)
-        files = set[str]() if count == self._module_count else {*module_files()}
-        write_frame(self._output, encode((message, files - self._reported_files)))
-        self._reported_files |= files
-        self._module_count = count
+        with self._sending:
+            count = len(sys.modules)
+            files = set[str]() if count == self._module_count else {*module_files()}
+            write_frame(self._output, encode((message, files - self._reported_files)))
+            self._reported_files |= files
+            self._module_count = count
+
+    def refuse_import(self, path: str) -> NoReturn:
+        """Tell the node, and wait to be killed. The application could catch an exception, and go on."""
+        if os.getpid() == self._pid:  # A fork has no pipes.
+            with self._sending:
+                self.send(OtherRelease(path))
+                Event().wait()
+        raise ImportError(f"{path} differs from the code that the node runs; deploy it", path=path)
 
 
 class _Group:
     """The ``run.group`` of one run. Its methods block, except on the event loop of an ``async def``."""
 
-    def __init__(self, node: _Node, node_name: str) -> None:
+    def __init__(self, node: _Node, calls: GroupCalls, node_name: str) -> None:
         self.node_name: Final = node_name
         self.loop: asyncio.AbstractEventLoop | None = None
         self._node: _Node | None = node
+        self._calls: Final = calls
         self._turn: Final = RLock()
 
-    def query(self, *arguments: Any, **options: Any) -> Any:
-        return self._call(GroupCall("query", arguments, options))
+    def query(self, query: object, consistency: object = None) -> Any:
+        return self._call(self._calls.encode_query(query, consistency), query)
 
-    def execute(self, *arguments: Any, **options: Any) -> Any:
-        return self._call(GroupCall("execute", arguments, options))
+    def execute(
+        self,
+        command: object,
+        *,
+        timeout: Seconds | None = None,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> Any:
+        return self._call(self._calls.encode_command(command, timeout, idempotency_key), command)
 
     def detach(self) -> None:
         """Keep a thread that the function has left behind from taking the messages of the next run."""
         with self._turn:
             self._node = None
 
-    def _call(self, call: GroupCall) -> Any:
+    def _call(self, call: GroupCall, request: object) -> Any:
         with suppress(RuntimeError):  # No event loop is running.
             if (loop := asyncio.get_running_loop()) is self.loop:
-                return loop.run_in_executor(None, self._exchange, call)
-        return self._exchange(call)
+                return loop.run_in_executor(None, self._exchange, call, request)
+        return self._exchange(call, request)
 
-    def _exchange(self, call: GroupCall) -> Any:
+    def _exchange(self, call: GroupCall, request: object) -> Any:
         with self._turn:
             if self._node is None:
                 raise GroupTerminated("the run has ended; use run.group before the task returns")
             self._node.send(call)
-            reply = self._node.receive()
-        if isinstance(reply, Raised):
-            raise reply.rebuild()
-        return reply.value
+            return self._calls.decode_reply(self._node.receive(), request)
 
 
 def main() -> None:
@@ -114,30 +133,33 @@ def main() -> None:
     reset_signals_after_fork()
     with suppress(EOFError, BrokenPipeError):
         try:
-            definition = _prepare(node.receive())
+            definition, calls = _prepare(node, node.receive())
         except BaseException as error:  # noqa: BLE001 - an import may raise anything
             node.send(Raised.of(error))
             return
-        node.send(Returned(None))
+        node.send(Returned(definition.description))
         while True:
-            node.send(copy_context().run(_run, node, definition, node.receive()))
+            node.send(copy_context().run(_run, node, definition, calls, node.receive()))
 
 
-def _prepare(preparation: Prepare) -> Definition:
+def _prepare(node: _Node, preparation: Prepare) -> tuple[Definition, GroupCalls]:
+    guard = ImportGuard(preparation.release, node.refuse_import)
+    guard.install()
     sys.argv = preparation.argv
-    for call in preparation.setup_calls:
+    for call in pickle.loads(preparation.setup_calls):  # noqa: S301 - it comes from the parent
         call()
     if preparation.script is not None:
         path, package = preparation.script
         module = sys.modules["__main__"] = sys.modules[MAIN_ALIAS] = ModuleType(MAIN_ALIAS)
         vars(module).update(__file__=path, __package__=package)
-        exec(compile(Path(path).read_bytes(), path, "exec"), vars(module))  # noqa: S102 - an import
-    return definition_of(*pickle.loads(preparation.origin))  # noqa: S301 - it comes from the parent
+        exec(compile(guard.read(path), path, "exec"), vars(module))  # noqa: S102 - an import
+    machine, definition = bare_machine(*pickle.loads(preparation.origin))  # noqa: S301 - likewise
+    return definition, GroupCalls(machine)
 
 
-def _run(node: _Node, definition: Definition, call: Call) -> Returned | Raised:
+def _run(node: _Node, definition: Definition, calls: GroupCalls, call: Call) -> Returned | Raised:
     enter_context(call.trace_context)
-    group = _Group(node, call.node_name)
+    group = _Group(node, calls, call.node_name)
     try:
         arguments: object = definition.command_codec.decode(call.call)
         handler = definition.task_handlers[type(arguments)]

@@ -12,14 +12,17 @@ from typing import Any, Final
 
 from mosaik._system.process_tree import ProcessTree
 from mosaik._util.application import files_of_children, setup_calls
+from mosaik._util.code_files import CodeFiles
 from mosaik._util.threads import LastingExecutor
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.processes.messages import (
     GREETING,
     PROCESS_NAME,
+    OtherRelease,
     Prepare,
     Raised,
+    Returned,
     decode_without_imports,
     encode,
     read_frame,
@@ -37,7 +40,9 @@ _MAX_LINE: Final = 1 << 16
 class ChildProcess:
     """One child. All that can block runs on one thread, in the order of the calls."""
 
-    def __init__(self) -> None:
+    def __init__(self, files: CodeFiles) -> None:
+        self._files: Final = files
+        self._baseline_ns: Final = files.baseline.time_ns
         self._thread: Final = LastingExecutor(1, "mosaik-task-pipe", 2 * _EXIT_TIMEOUT)
         self._loop: Final = asyncio.get_running_loop()
         self._tree: ProcessTree | None = None
@@ -45,11 +50,13 @@ class ChildProcess:
         self._is_killed = False
 
     @property
-    def is_alive(self) -> bool:
-        return self._process is not None and self._process.poll() is None
+    def is_usable(self) -> bool:
+        """True if the process is alive, and the node has accepted no other files since its start."""
+        is_alive = self._process is not None and self._process.poll() is None
+        return is_alive and self._baseline_ns == self._files.baseline.time_ns
 
     async def start(self, definition: Definition) -> Any:
-        """Start the process, and return its reply to `Prepare`."""
+        """Start the process, and return `Returned`, `Raised` or `OtherRelease`."""
         return await self._loop.run_in_executor(self._thread, self._start, definition)
 
     async def exchange(self, message: object) -> Any:
@@ -66,7 +73,24 @@ class ChildProcess:
         return asyncio.shield(self._loop.run_in_executor(self._thread, self._close))
 
     def _start(self, definition: Definition) -> Any:
-        preparation = _preparation(definition)
+        preparation = _preparation(definition, self._files)
+        try:
+            reply = self._spawn(preparation)
+        except ChildProcessError as error:
+            reply = Raised.of(error)
+        # The child cannot check the modules that it needs to get as far as its `ImportGuard`.
+        if isinstance(reply, Raised) and (changed := self._files.scan()):
+            release = self._files.release()
+            if paths := [path for path in changed if not release.has(path)]:
+                return OtherRelease(min(paths))
+        if isinstance(reply, Returned) and reply.value != definition.description:
+            raise ConfigError(
+                f"{definition.name} has other calls or types in the task's process than in its node. "
+                "Restart the node, and let no declaration depend on the process that imports it"
+            )
+        return reply
+
+    def _spawn(self, preparation: Prepare) -> Any:
         command = [_interpreter(), "-c", _PROGRAM, *map(str, sys.path)]
         self._tree = ProcessTree()
         self._process = process = self._tree.spawn_worker(command)
@@ -82,10 +106,7 @@ class ChildProcess:
         assert process is not None
         assert process.stdin is not None
         assert process.stdout is not None
-        try:
-            data = encode(message)
-        except CodecError as error:  # It is the result of a query, so the function gets the error.
-            data = encode(Raised.of(error))
+        data = encode(message)
         try:
             write_frame(process.stdin, data)
             data = read_frame(process.stdout)
@@ -94,6 +115,8 @@ class ChildProcess:
             raise ChildProcessError(_describe_exit(process.wait())) from None
         reply, files = decode_without_imports(data)
         files_of_children.update(files)
+        if isinstance(reply, OtherRelease):  # A deploy must find that this file has changed.
+            files_of_children.add(reply.path)
         return reply
 
     def _close(self) -> None:
@@ -128,7 +151,7 @@ def _interpreter() -> str:
     return path
 
 
-def _preparation(definition: Definition) -> Prepare:
+def _preparation(definition: Definition, files: CodeFiles) -> Prepare:
     """Say how a child finds the machine, or raise `ConfigError` if it could not."""
     machine = definition.origin[0]
     refusal = ConfigError(
@@ -145,6 +168,7 @@ def _preparation(definition: Definition) -> Prepare:
             raise refusal
         script = str(path), main.__package__
     try:
-        return Prepare(sys.argv, setup_calls, script, encode(definition.origin))
+        origin = encode(definition.origin)
     except CodecError as error:
         raise refusal from error
+    return Prepare(files.release(), sys.argv, encode(setup_calls), script, origin)

@@ -1,15 +1,21 @@
-"""What a node and a child process say to each other. They trust each other, so they use `pickle`."""
+"""What a node and a child process say to each other.
+
+They trust each other, so `pickle` frames the messages. It never carries a call or its outcome, which are
+bytes of the machine's codecs: pickle would match fields by position, and check neither types nor limits.
+"""
 
 import pickle
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from io import BytesIO
 from typing import IO, Any, Final, NamedTuple, Self, cast
 
+from mosaik._util.code_files import Release
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.machines.machine.tasks.run import TaskRun
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.position import Index
 from mosaik.state_machine.protocol.calls import describe_error, text_of
 from mosaik.state_machine.protocol.error_site import format_frames
 
@@ -24,15 +30,17 @@ _LENGTH_SIZE: Final = 4
 
 
 class Prepare(NamedTuple):
-    """The first message. The reply is `Returned` or `Raised`.
+    """The first message. The reply is `Raised`, or `Returned` with the machine's description.
 
     Attributes:
         script: The path and the package of the main module, if that defines the machine.
+        setup_calls: The encoded list of that name. Decoding it may import the application.
         origin: The encoded `Definition.origin`. Decoding it imports the application.
     """
 
+    release: Release
     argv: list[str]
-    setup_calls: list[Callable[[], None]]
+    setup_calls: bytes
     script: tuple[str, str | None] | None
     origin: bytes
 
@@ -47,11 +55,31 @@ class Call(NamedTuple):
 
 
 class GroupCall(NamedTuple):
-    """A call of ``run.group``. The reply is `Returned` or `Raised`."""
+    """A call of ``run.group``, with an encoded command or query. The reply is `GroupReply`."""
 
-    method: str
-    arguments: tuple[Any, ...]
+    payload: bytes
+    is_query: bool
     options: dict[str, Any]
+
+
+class GroupReply(NamedTuple):
+    """A result or an error of `OutcomeCodec`.
+
+    Attributes:
+        index: Where a command was applied. With an error, ``outcome`` is the text of `ResultUnavailable`.
+        record: The one in force, unless an earlier reply in this run had it.
+    """
+
+    outcome: bytes
+    is_error: bool
+    index: Index | None
+    record: MachineRecord | None
+
+
+class OtherRelease(NamedTuple):
+    """In place of any message of the child: it needs a file that differs from the node's release."""
+
+    path: str
 
 
 class Returned(NamedTuple):

@@ -7,7 +7,14 @@ from weakref import WeakValueDictionary
 
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.processes.handle import ChildProcess
-from mosaik.machines.machine.processes.messages import Call, GroupCall, Raised, Returned
+from mosaik.machines.machine.processes.messages import (
+    Call,
+    GroupCall,
+    GroupReply,
+    OtherRelease,
+    Raised,
+    Returned,
+)
 
 #: Seconds in which a child must import the application, and after which an unused one ends.
 _START_TIMEOUT: Final = 120.0
@@ -42,20 +49,27 @@ class ProcessPool:
         return [] if self._users else [self._retire(child) for child in [*self._idle]]
 
     async def run(
-        self, name: str, make_call: Callable[[], Awaitable[Call]], group: Any
-    ) -> Returned | Raised:
+        self,
+        name: str,
+        make_call: Callable[[], Awaitable[Call]],
+        answer: Callable[[GroupCall], Awaitable[GroupReply]],
+    ) -> Returned | Raised | OtherRelease:
         """Run a function. ``make_call`` is awaited once a child is ready. Cancelling kills that child."""
+        assert self._definition.code_files is not None
         async with self._slots[name]:
             idle = self._take_idle()
-            child = idle or ChildProcess()
+            child = idle or ChildProcess(self._definition.code_files)
             is_reusable = False
             try:
-                if idle is None and isinstance(failure := await self._start(child), Raised):
-                    return failure
-                reply: Returned | Raised | GroupCall = await child.exchange(await make_call())
+                if idle is None:
+                    failure = await self._start(child)
+                    if isinstance(failure, Raised | OtherRelease):
+                        return failure
+                reply: Returned | Raised | OtherRelease | GroupCall
+                reply = await child.exchange(await make_call())
                 while isinstance(reply, GroupCall):
-                    reply = await child.exchange(await _answer(reply, group))
-                is_reusable = self._users > 0
+                    reply = await child.exchange(await answer(reply))
+                is_reusable = self._users > 0 and not isinstance(reply, OtherRelease)
                 return reply
             finally:
                 if is_reusable:
@@ -79,7 +93,7 @@ class ProcessPool:
         while self._idle:
             child, timer = self._idle.popitem()
             timer.cancel()
-            if child.is_alive:
+            if child.is_usable:
                 return child
             child.close()
         return None
@@ -90,10 +104,3 @@ class ProcessPool:
 
 
 _pools: Final = WeakValueDictionary[object, ProcessPool]()
-
-
-async def _answer(call: GroupCall, group: Any) -> Returned | Raised:
-    try:
-        return Returned(await getattr(group, call.method)(*call.arguments, **call.options))
-    except Exception as error:  # noqa: BLE001 - the function gets it
-        return Raised.of(error)

@@ -141,7 +141,7 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
 
 
 class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
-    """A leader that is closing gives up a run."""
+    """A leader gives up a run, because it is closing, or the run's process needs another release."""
 
     id: str
     run: int

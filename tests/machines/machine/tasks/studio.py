@@ -12,6 +12,7 @@ from typing import Any
 
 from mosaik import Machine, Rejected, Retry, TaskRun, blocking, command, query, task
 from mosaik._util.spans import active_context
+from mosaik.errors import MosaikError
 
 
 @dataclass
@@ -114,3 +115,46 @@ def close_the_day(run: blocking.TaskRun) -> None:
 
 class NightlyStudio(Studio, tasks=[close_the_day]):
     pass
+
+
+class Short(Rejected):
+    missing: int
+
+    def __init__(self, missing: int) -> None:
+        super().__init__("too few")
+        self.missing = missing
+
+
+@task(process=True)
+def make_mistakes(run: blocking.TaskRun) -> Any:
+    wrong: Any = "one"
+    many = [0] * 100_001
+    for mistake in (
+        lambda: run.group.execute(Clerk.take(wrong)),
+        lambda: run.group.execute(Clerk.take(many)),
+        lambda: run.group.query(Clerk.count(wrong)),
+        lambda: run.group.query(Clerk.count(many)),
+        lambda: run.group.execute(Clerk.take([]), idempotency_key=""),
+        lambda: run.group.execute(Clerk.take([3])),
+    ):
+        try:
+            mistake()
+        except Short as short:
+            run.group.execute(Clerk.note(f"Short by {short.missing}"))
+        except MosaikError as error:
+            run.group.execute(Clerk.note(type(error).__name__))
+    return Clerk.take(many)
+
+
+class Clerk(Studio, tasks=[make_mistakes], rejections=[Short]):
+    @command
+    def start(self) -> None:
+        make_mistakes.enqueue()
+
+    @command
+    def take(self, amounts: list[int]) -> None:
+        raise Short(sum(amounts))
+
+    @query
+    def count(self, amounts: list[int]) -> int:
+        return len(amounts)

@@ -1,11 +1,9 @@
 """Tasks with ``process=True``."""
 
 import asyncio
-import importlib
 import os
 import sys
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
@@ -17,10 +15,10 @@ from opentelemetry import trace
 
 from mosaik import ConsensusConfig, Group, GroupKey, Network, Retry
 from mosaik._util.application import files_of_children
-from mosaik.errors import ConfigError, MosaikError
+from mosaik.errors import CodecError, ConfigError
 from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks import studio
-from tests.machines.machine.tasks.studio import Invoice, NightlyStudio, Studio
+from tests.machines.machine.tasks.studio import Clerk, Invoice, NightlyStudio, Studio
 from tests.platforms import needs_posix
 from tests.process_table import running
 from tests.waiting import until
@@ -89,6 +87,22 @@ def test_child_knows_its_instant_asks_for_a_delay_and_crashes_into_on_failure() 
     assert "may have" in error
 
 
+@pytest.mark.slow
+def test_calls_of_a_child_get_the_checks_and_the_errors_of_a_client() -> None:
+    harness = MachineHarness(Clerk)
+    harness.execute(Clerk.start())
+    with pytest.raises(CodecError, match=r"cannot return .* more than 100,000 values"):
+        harness.run_tasks()
+    assert harness.query(Clerk.noted()) == [
+        "CodecError",
+        "FrameTooLarge",
+        "CodecError",
+        "FrameTooLarge",
+        "InvalidIdempotencyKey",
+        "Short by 3",
+    ]
+
+
 def test_machine_that_a_child_cannot_import_is_refused() -> None:
     class Inner(Studio):
         pass
@@ -147,45 +161,6 @@ async def test_cancellation_kills_the_child_and_what_it_started(
     pids = await hanging_processes(tmp_path / "pids")
     await group.tasks.cancel(id=added.result)
     await until(lambda: not running(pids))
-
-
-RELEASE: Final = """
-from mosaik import Machine, TaskRun, command, task
-
-@task(process=True)
-def charge(run: TaskRun):
-    return Shop.paid(run.attempt{argument})
-
-class Shop(Machine, name="shop", tasks=[charge]):
-    receipts: list[int] = []
-
-    @command
-    def place(self) -> None:
-        charge.enqueue()
-
-    @command
-    def paid(self, attempt: int{parameter}) -> None:
-        self.receipts.append(attempt)
-"""
-
-
-@pytest.mark.slow
-def test_command_of_a_child_with_newer_code_waits_for_that_code(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    path = tmp_path / "redeployed_shop.py"
-    path.write_text(RELEASE.format(argument="", parameter=""))
-    module = importlib.import_module(path.stem)
-    harness = MachineHarness(module.Shop)
-    harness.execute(module.Shop.place())
-    path.write_text(RELEASE.format(argument=", 5", parameter=", fee: int = 0"))
-    with suppress(MosaikError):
-        harness.run_tasks()
-    harness.restart(importlib.reload(module).Shop)
-    harness.run_tasks()
-    del sys.modules[path.stem]
-    assert harness.machine.receipts == [1]
 
 
 PROGRAM: Final = """

@@ -31,6 +31,7 @@ from mosaik.groups.runtime.task_drain import HANDOVER_TIMEOUT
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.processes.pool import ProcessPool
+from mosaik.machines.machine.processes.waiting import WaitingFunctions
 from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.start_pacer import StartPacer
 from mosaik.machines.machine.replication.leader.tracing import start_traced
@@ -119,6 +120,7 @@ class TaskWorker:
         self._holds = 0
         #: Held from the first run of a term to the end of that term.
         self._pool: ProcessPool | None = None
+        self._waiting: Final = WaitingFunctions(runner.definition.code_files, self._on_free_slot)
         self._is_closing = False
         self._is_idle: Final = asyncio.Event()
 
@@ -135,6 +137,7 @@ class TaskWorker:
             for id in [*self._runs]:
                 self._forget(id)
             self._is_idle.set()
+            self._waiting.clear()
             if self._pool is not None:
                 self._pool.release()
                 self._pool = None
@@ -204,6 +207,7 @@ class TaskWorker:
         taken = Counter(each.task.name for each in self._lingering)
         declared = self._runner.definition.tasks.items()
         slots = {name: each.options.concurrency - taken[name] for name, each in declared}
+        slots |= dict.fromkeys(self._waiting.paths, 0)
         now = self._loop.time()
         time_ms = core.log_time(now)
         upcoming = next_start(store, slots, time_ms)
@@ -276,11 +280,26 @@ class TaskWorker:
             self._delayed_at[execution.task.name] = self._loop.time()
         if execution in self._lingering:
             del self._lingering[execution]
-            if self._leadership is not None:
-                self._lull = None
-                self._port.turns.request()
+            self._on_free_slot()
         if self._is_current(run) and run.outcome is None:
-            self._conclude(run, execution.stopped.result())
+            if execution.differing_file:
+                self._wait_for_release(run)
+            else:
+                self._conclude(run, execution.stopped.result())
+
+    def _on_free_slot(self) -> None:
+        if self._leadership is not None:
+            self._lull = None
+            self._port.turns.request()
+
+    def _wait_for_release(self, run: _Run) -> None:
+        """Give a run back, which costs no attempt, and start its function no more while the file differs."""
+        task, path = run.execution.task, run.execution.differing_file
+        if self._port.failures.is_news((task.name, WaitingFunctions)):
+            template = "%s: task %s waits until %s is deployed or restored"
+            log.warning(template, self._port.name, task.name, path)
+        self._waiting.add(task.name, path)
+        self._conclude(run, HandOverRun(task.id, task.runs))
 
     def _conclude(self, run: _Run, outcome: TaskCommand) -> None:
         if isinstance(outcome, FailRun):
@@ -342,6 +361,9 @@ class TaskWorker:
     def hung_functions(self) -> dict[str, int]:
         limit = self._loop.time() - _HUNG_AFTER
         return Counter(each.task.name for each, since in self._lingering.items() if since <= limit)
+
+    def waiting_functions(self) -> dict[str, str]:
+        return dict(self._waiting.paths)
 
     def delaying_functions(self) -> list[str]:
         limit = self._loop.time() - _DELAY_REPORTED

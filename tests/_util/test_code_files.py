@@ -10,7 +10,7 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from mosaik.cli.node.host.code_files import CodeFiles
+from mosaik._util.code_files import CodeFiles
 from tests.platforms import needs_posix
 
 

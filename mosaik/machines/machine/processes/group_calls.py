@@ -1,0 +1,103 @@
+"""Both ends of ``run.group`` in a child process. They use the codecs and the checks of a client."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import (
+    ERROR_RESULTS,
+    CodecError,
+    Offline,
+    OutcomeUnknown,
+    QueryOffline,
+    ResultUnavailable,
+)
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.query_codec import QueryCodec
+from mosaik.groups.results import result_unreadable
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.machines.machine.processes.messages import GroupCall, GroupReply
+from mosaik.primitives.idempotency_key import IdempotencyKey, hash_key
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.position import Applied, Index
+from mosaik.state_machine.protocol.state_machine import StateMachine
+
+
+class GroupCalls:
+    """Encodes and decodes the calls of one machine, and their outcomes."""
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._commands: Final = CommandCodec(machine)
+        self._queries: Final = QueryCodec(machine)
+        self._outcomes: Final = OutcomeCodec(machine)
+
+    # -- in the child -------------------------------------------------------------------------------
+
+    def encode_command(
+        self, command: object, timeout: Seconds | None, key: IdempotencyKey | None
+    ) -> GroupCall:
+        payload = self._commands.encode_checked(command)
+        if key is not None:
+            hash_key(key)  # It refuses an invalid one.
+        limit = None if timeout is None else seconds("timeout", timeout)
+        return GroupCall(
+            payload, is_query=False, options={"timeout": limit, "idempotency_key": key}
+        )
+
+    def encode_query(self, query: object, consistency: object) -> GroupCall:
+        options = {} if consistency is None else {"consistency": consistency}
+        return GroupCall(self._queries.encode_checked(query), is_query=True, options=options)
+
+    def decode_reply(self, reply: GroupReply, request: object) -> Any:
+        """Return the result of a command or query, or raise its error."""
+        self._outcomes.adopt(reply.record)
+        if reply.is_error:
+            raise self._decode_error(reply, request)
+        (result,) = self._outcomes.decode_results([reply.outcome], [request])
+        if isinstance(result, CodecError) and reply.index is not None:
+            raise result_unreadable(reply.index, result)
+        if isinstance(result, BaseException):
+            raise result
+        return result if reply.index is None else Applied(reply.index, result)
+
+    def _decode_error(self, reply: GroupReply, request: object) -> Exception:
+        if reply.index is not None:
+            return ResultUnavailable(reply.outcome.decode(), index=reply.index)
+        error = self._outcomes.decode_error(reply.outcome)
+        if isinstance(error, Offline | OutcomeUnknown):
+            error.commands = [request]
+        elif isinstance(error, QueryOffline):
+            error.query = request
+        return error
+
+    # -- in the node --------------------------------------------------------------------------------
+
+    def check_command(self, payload: bytes) -> Any:
+        """Decode a command as a member does for a client, or raise `CodecError`."""
+        return self._commands.check_command(payload)
+
+    async def answer(
+        self, call: GroupCall, group: Any, new_record: Callable[[], MachineRecord | None]
+    ) -> GroupReply:
+        """Make a child's call. ``new_record`` returns the record in force, unless the child has it."""
+        try:
+            outcome, index = await self._call(call, group)
+        except ResultUnavailable as error:
+            return GroupReply(str(error).encode(), True, Index(error.index), new_record())
+        except Exception as error:  # noqa: BLE001 - the function gets it
+            return GroupReply(self._outcomes.encode_error(error), True, None, new_record())
+        return GroupReply(outcome, False, index, new_record())
+
+    async def _call(self, call: GroupCall, group: Any) -> tuple[bytes, Index | None]:
+        encode = self._outcomes.encode_result
+        try:
+            if call.is_query:
+                result = await group.query(self._queries.check(call.payload), **call.options)
+                return encode(result), None
+            applied = await group.execute(self.check_command(call.payload), **call.options)
+        except ERROR_RESULTS as rejection:
+            return encode(rejection), None
+        try:
+            return encode(applied.result), Index(applied)
+        except CodecError as error:
+            raise result_unreadable(applied, error) from error
