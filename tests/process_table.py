@@ -3,10 +3,17 @@
 import subprocess
 
 
-def _parents() -> dict[int, int]:
+def _rows() -> list[list[str]]:
     listed = subprocess.check_output(["ps", "-A", "-o", "pid=,ppid=,stat="], text=True)
-    rows = map(str.split, listed.splitlines())
-    return {int(pid): int(parent) for pid, parent, state in rows if state[0] != "Z"}
+    return [line.split() for line in listed.splitlines()]
+
+
+def _parents() -> dict[int, int]:
+    return {int(pid): int(parent) for pid, parent, state in _rows() if state[0] != "Z"}
+
+
+def stopped() -> set[int]:
+    return {int(pid) for pid, _, state in _rows() if state[0] == "T"}
 
 
 def running(pids: set[int]) -> set[int]:

@@ -63,9 +63,6 @@ if sys.platform == "win32":
             """Start a command that does nothing before its first input. Its input and output are pipes."""
             return self.spawn(command, os.environ, stdio=subprocess.PIPE)
 
-        def signal_command(self, signum: int) -> None:
-            """Do nothing, because the console has sent its signal to the command too."""
-
         def is_running(self) -> bool:
             """Return False, because `terminate` leaves no process to wait for."""
             return False
@@ -91,10 +88,13 @@ else:
 
         def __init__(self) -> None:
             script = [sys.executable, "-I", "-S", watchdog.__file__]
-            self._watchdog: Final = subprocess.Popen(
-                script, stdin=subprocess.PIPE, start_new_session=True
-            )
+            self._watchdog: Final = self._start_watchdog(script)
             self._session: int | None = None
+
+        def _start_watchdog(self, script: Sequence[str]) -> subprocess.Popen[bytes]:
+            return subprocess.Popen(
+                script, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
+            )
 
         def start(
             self, command: Sequence[str], environ: Mapping[str, str]
@@ -153,25 +153,20 @@ else:
                 with suppress(ProcessLookupError, PermissionError):
                     os.killpg(self._session, signum)
 
-        def signal_command(self, signum: int) -> None:
-            """Signal the command alone, as an init system does. SIGINT goes to its group, like Ctrl-C."""
-            assert self._session is not None
-            send = os.killpg if signum == signal.SIGINT else os.kill
-            with suppress(ProcessLookupError, PermissionError):
-                send(self._session, signum)
-
         def is_running(self) -> bool:
             """Return True if a process remains after `terminate`."""
             assert self._session is not None
             return bool(watchdog.groups_of(self._session))
 
         def terminate(self) -> None:
-            assert self._session is not None
-            watchdog.signal_session(self._session, signal.SIGTERM)
+            self._signal_all(signal.SIGTERM)
 
         def kill(self) -> None:
+            self._signal_all(signal.SIGKILL)
+
+        def _signal_all(self, signum: int) -> None:
             assert self._session is not None
-            watchdog.signal_session(self._session, signal.SIGKILL)
+            watchdog.signal_session(self._session, signum)
 
         def close(self) -> None:
             self._watchdog.communicate()

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from mosaik._system.inheritance import at_start
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 
 
@@ -70,6 +71,7 @@ def node(
         raise click.UsageError(
             "the command has the standard streams; use --log-format json, not --events"
         )
+    at_start()
     # Starting leaves little garbage, and searching for it takes a tenth of the time.
     gc.disable()  # `run_node` enables it when the groups are joined.
     click.get_current_context().call_on_close(gc.enable)

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
+from mosaik._system.signals import STOP_SIGNALS, on_signals
+from mosaik._system.terminal import on_hangup
 from mosaik.groups import Group
 from mosaik.groups.witness import WitnessFiles
 
@@ -29,7 +30,12 @@ class Controls:
         """Begin to set the events, on the running loop."""
         loop = asyncio.get_running_loop()
         on_signals(loop, STOP_SIGNALS, self.stop.set)
-        on_signals(loop, HANGUP_SIGNALS, self.renew.set)
+        on_hangup(loop, reload=self.renew.set, end=self._end_with_terminal)
+
+    def _end_with_terminal(self) -> None:
+        if not self.stop.is_set():
+            self.is_shutdown = False  # Closing a window deletes no log.
+            self.stop.set()
 
     async def before_start(self) -> None:
         """Return when the node may open its data directory. The machines have been imported."""

@@ -1,5 +1,6 @@
 """Output of a node that a stalled reader or a full disk cannot block."""
 
+import errno
 import logging
 import os
 import select
@@ -63,6 +64,8 @@ class LineWriter:
             except OSError as error:
                 if is_broken_pipe(error) or isinstance(error, ConnectionResetError):
                     return  # the reader is gone
+                if error.errno == errno.EIO:
+                    return  # the terminal is closed
                 # The output is a file on a full disk, and no event signals free space.
                 time.sleep(_RETRY_DELAY)
 

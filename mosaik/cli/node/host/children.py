@@ -7,12 +7,15 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from subprocess import PIPE
+from functools import partial
+from subprocess import PIPE, Popen
 from threading import Thread
 from typing import Any, Final
 
 import msgspec
 
+from mosaik._system.command_tree import CommandTree, imitate_signal
+from mosaik._system.inheritance import without_sockets
 from mosaik._system.process_tree import ProcessTree
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
 
@@ -29,20 +32,23 @@ class Child:
         exited: The exit status, as a shell reports it.
     """
 
-    def __init__(self, command: Sequence[str], environ: Mapping[str, str], **options: Any) -> None:
-        self.tree: Final = ProcessTree()
+    def __init__(self, tree: ProcessTree, spawn: Callable[[], Popen[bytes]]) -> None:
+        self.tree: Final = tree
         try:
-            self.process: Final = self.tree.spawn(command, environ, **options)
+            self.process: Final = spawn()
         except OSError:
             self.tree.close()
             raise
         self._is_killed = False
         self._loop: Final = asyncio.get_running_loop()
         self.exited: Final[asyncio.Future[int]] = self._loop.create_future()
-        Thread(target=self._wait, name="mosaik-child", daemon=True).start()
+        Thread(target=self._report_exit, name="mosaik-child", daemon=True).start()
 
-    def _wait(self) -> None:
-        status = self.process.wait()
+    def _wait(self) -> int:
+        return self.process.wait()
+
+    def _report_exit(self) -> None:
+        status = self._wait()
         self._call_on_loop(self.exited.set_result, status if status >= 0 else 128 - status)
 
     def _call_on_loop(self, callback: Callable[[Any], None], argument: object) -> None:
@@ -51,6 +57,8 @@ class Child:
 
     async def terminate(self, timeout: float) -> None:
         """Ask the process to exit, and then those that it leaves. Kill them after ``timeout`` seconds."""
+        if self._is_killed:
+            return
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 self.process.terminate()
@@ -69,13 +77,44 @@ class Child:
         await asyncio.wait([self.exited])
 
 
+class Command(Child):
+    """The application's command. When it is suspended in a terminal, so is the supervisor.
+
+    Attributes:
+        fatal_signal: The signal that has killed it, if one has.
+    """
+
+    def __init__(self, command: Sequence[str], environ: Mapping[str, str]) -> None:
+        self._tree: Final = CommandTree()
+        self.fatal_signal: int | None = None
+        super().__init__(self._tree, partial(self._tree.spawn_command, command, environ))
+
+    def send_signal(self, signum: int) -> None:
+        if not self.exited.done():
+            self._tree.signal_command(signum)
+
+    def forward(self, signum: int) -> None:
+        """Pass on a signal that the supervisor has just got, unless the command has got it too."""
+        if not self.exited.done():
+            self._tree.forward(signum)
+
+    def _wait(self) -> int:
+        status = self._tree.wait(self.process, partial(self._call_on_loop, imitate_signal))
+        self.fatal_signal = -status if status < 0 else None
+        return status
+
+
 class MemberProcess(Child):
     """A member. ``on_edit`` is called for each `Notice.EDITED`."""
 
     def __init__(self, launch: Launch, on_edit: Callable[[], None]) -> None:
         # Without -P, the application's modules could hide those that mosaik imports.
         command = [sys.executable, "-P", "-m", "mosaik.cli.node.host.member"]
-        super().__init__(command, os.environ, cwd=launch.directory, stdio=PIPE)
+        environ = without_sockets(os.environ)
+        tree = ProcessTree()
+        super().__init__(
+            tree, partial(tree.spawn, command, environ, cwd=launch.directory, stdio=PIPE)
+        )
         assert self.process.stdin is not None
         self._input: Final = self.process.stdin
         self._on_edit: Final = on_edit

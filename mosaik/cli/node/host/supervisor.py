@@ -6,10 +6,11 @@ The supervisor imports none of the application's code, and holds no data. So it 
 passes no descriptor of the member to the command, and can reap orphans without taking the exit status of a
 process that a task has started.
 
-Only the supervisor acts on signals. Each child has a session of its own, out of a terminal's reach, and the
-member ignores what an init system sends to all processes. A stop signal is merely forwarded. The command's
-exit then stops the member, which has therefore served its last request. The member's exit stops the
-command. If the supervisor is killed, each child's `ProcessTree` ends that child.
+The member acts on no signal. It has a session of its own, out of a terminal's reach, and ignores what an
+init system sends to all processes. A stop signal is merely forwarded; `mosaik._system.command_tree` explains
+how the command gets signals and the terminal. The command's exit then stops the member, which has therefore
+served its last request. The member's exit stops the command, and so does the closing of the terminal. If the
+supervisor is killed, each child's `ProcessTree` ends that child.
 
 A deploy has four steps, and only one deploy runs at a time:
 
@@ -33,14 +34,17 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._system.command_tree import FORWARDED_SIGNALS, imitate_signal
+from mosaik._system.inheritance import at_start
 from mosaik._system.locked_files import temporary_locked_files
 from mosaik._system.orphans import adopt_orphans, reap_orphans
 from mosaik._system.ports import free_ports
-from mosaik._system.signals import HANGUP_SIGNALS, OTHER_SIGNALS, STOP_SIGNALS, on_signals
+from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
+from mosaik._system.terminal import on_hangup
 from mosaik._util.loops import run_together
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.config import find_config, load_config
-from mosaik.cli.node.host.children import Child, MemberProcess
+from mosaik.cli.node.host.children import Child, Command, MemberProcess
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
 from mosaik.cli.node.run import configure_logging
 from mosaik.client.parent_node import describe_node
@@ -59,6 +63,8 @@ _ONLINE_TIMEOUT: Final = 60.0
 #: Seconds until SIGKILL, if the supervisor itself ends the member or the command's processes.
 #: That covers the default ``task_grace_period``. One that is configured is added.
 _STOP_TIMEOUT: Final = 30.0
+#: Seconds for which a command may act on the SIGHUP of a closed terminal, before it gets SIGTERM.
+_HANGUP_TIMEOUT: Final = 3.0
 #: Seconds between two searches for orphans that have exited.
 _REAP_INTERVAL: Final = 0.5
 
@@ -66,7 +72,10 @@ _REAP_INTERVAL: Final = 0.5
 def run_host(
     command: Sequence[str], config_file: str | None, arguments: dict[str, Any], *, reloads: bool
 ) -> int:
-    """Run a member and a command until one of them ends, and return the exit status."""
+    """Run a member and a command until one of them ends, and return the exit status.
+
+    If a signal has killed the command, it kills this process too, after the member has stopped.
+    """
     directory = _working_directory()
     if config_file := find_config(config_file):
         config_file = os.path.join(directory, config_file)
@@ -93,7 +102,14 @@ def run_host(
             witness_files=witness_files,
         )
         environ = os.environ | describe_node(config_file, arguments, witness_files)
-        return asyncio.run(_Supervisor(launch, grace).run(command, environ))
+        supervisor = _Supervisor(launch, grace)
+        status = asyncio.run(supervisor.run(command, environ))
+    if supervisor.fatal_signal is not None:
+        # A shell ends a script only if Ctrl-C has killed its child, and systemd counts 143 as a failure.
+        for handler in logging.root.handlers:
+            handler.flush()
+        imitate_signal(supervisor.fatal_signal)
+    return status
 
 
 def _working_directory() -> str:
@@ -140,28 +156,31 @@ class _Supervisor:
     def __init__(self, launch: Launch, task_grace_period: float) -> None:
         self._member_stop_timeout: Final = _STOP_TIMEOUT + task_grace_period
         self._launch: Final = launch
-        self._command: Child
+        self._command: Command
         self._member: MemberProcess
         #: The children that may still run, including a successor.
         self._children: list[Child] = []
         self._member_ended: Final = asyncio.Event()
+        self._terminal_closed: Final = asyncio.Event()
         self._deploy_requested: Final = asyncio.Event()
         #: The signal that the command gets after the next deploy.
         self._hangup: int | None = None
         self._is_stopping = False
+        #: The signal that has killed the command, unless the member's end has caused that.
+        self.fatal_signal: int | None = None
 
     async def run(self, command: Sequence[str], environ: Mapping[str, str]) -> int:
         adopt_orphans()
         try:
-            self._command = Child(command, environ)
+            self._command = Command(command, environ)
         except OSError as error:
             _logger.critical("cannot run %s: %s", command[0], error.strerror)
             return Exit.NO_SUCH_PROGRAM if isinstance(error, FileNotFoundError) else Exit.CANNOT_RUN
         self._children.append(self._command)
-        # Only now, so that the command inherits a signal that is ignored, as under nohup.
         loop = asyncio.get_running_loop()
-        for signum in (*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS):
+        for signum in FORWARDED_SIGNALS:
             on_signals(loop, [signum], partial(self._on_signal, signum))
+        on_hangup(loop, reload=self._on_hangup, end=self._terminal_closed.set)
         reaping = asyncio.create_task(self._reap())
         try:
             self._promote(self._start_member(self._launch))
@@ -176,6 +195,7 @@ class _Supervisor:
             [
                 asyncio.wait([self._command.exited]),
                 self._member_ended.wait(),
+                self._terminal_closed.wait(),
                 self._deploy_on_request(),
             ],
             until=asyncio.FIRST_COMPLETED,
@@ -185,6 +205,9 @@ class _Supervisor:
             _logger.error("the member has ended with status %d, so the command is stopped", status)
             await self._command.terminate(_STOP_TIMEOUT)
             return status or Exit.FAILED
+        if not self._command.exited.done():
+            await self._hang_up()
+        self.fatal_signal = self._command.fatal_signal
         _logger.info("the command has ended with status %d", self._command.exited.result())
         await self._command.terminate(_STOP_TIMEOUT)  # A shell may have left the server running.
         if self._is_stopping:
@@ -192,17 +215,23 @@ class _Supervisor:
         await self._member.stop(self._member_stop_timeout)
         return self._command.exited.result() or self._member.exited.result()
 
-    def _on_signal(self, signum: int) -> None:
-        if signum in HANGUP_SIGNALS:
-            self._hangup = signum
-            self._deploy_requested.set()
-        else:
-            self._is_stopping |= signum in STOP_SIGNALS
-            self._forward(signum)
+    async def _hang_up(self) -> None:
+        """End the command with its terminal, even if it takes SIGHUP for a reload."""
+        _logger.info("the terminal is closed, so the command is stopped")
+        for signum in HANGUP_SIGNALS:
+            self._command.forward(signum)
+        await asyncio.wait([self._command.exited], timeout=_HANGUP_TIMEOUT)
+        await self._command.terminate(_STOP_TIMEOUT)
 
-    def _forward(self, signum: int) -> None:
-        if not self._command.exited.done():
-            self._command.tree.signal_command(signum)
+    def _on_hangup(self) -> None:
+        self._hangup = next(iter(HANGUP_SIGNALS))
+        self._deploy_requested.set()
+
+    def _on_signal(self, signum: int) -> None:
+        # A script's background job ignores the Ctrl-C that is meant for the foreground.
+        if signum in STOP_SIGNALS and signum not in at_start().ignored_signals:
+            self._is_stopping = True
+        self._command.forward(signum)
 
     def _start_member(self, launch: Launch) -> MemberProcess:
         member = MemberProcess(launch, on_edit=self._deploy_requested.set)
@@ -228,7 +257,7 @@ class _Supervisor:
                 if self._deploy_requested.is_set():
                     self._hangup = hangup
                 else:
-                    self._forward(hangup)
+                    self._command.send_signal(hangup)
 
     async def _deploy(self) -> bool:
         """Return True if the member runs the code on disk afterwards."""

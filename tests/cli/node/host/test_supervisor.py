@@ -302,7 +302,7 @@ def test_member_serves_the_server_that_a_terminated_shell_has_left(host: Host) -
     host.process.terminate()
     host.wait_for_signal("SIGTERM")
     assert host.ask("add()") == "2"
-    assert host.finish() == 128 + signal.SIGTERM
+    assert host.finish() == -signal.SIGTERM
 
 
 @pytest.mark.slow
