@@ -337,16 +337,20 @@ class Network:
             running.resources.push_async_callback(running.monitor.close)
         return running.monitor
 
-    def renew_tickets(self, reread: Callable[[], Config] | None = None) -> None:
+    def renew_tickets(self, reread: Callable[[], Config] | None = None) -> list[str]:
         """Reload the node's ticket and the issuers' keys from the configured files.
 
         A file that is unreadable or invalid is logged, and the previous value stays in use. `reread`
         loads the settings again, in case they now name other files.
+
+        Returns:
+            A message for each file that could not be used. It is empty if all were reloaded.
         """
         running = self._started()
-        if running.tickets is not None:
-            group = None if reread is None else lambda: reread().group
-            running.tickets.reload(running.discovery, group)
+        if running.tickets is None:
+            return []
+        group = None if reread is None else lambda: reread().group
+        return running.tickets.reload(running.discovery, group)
 
     def register(self, protocol: str, handler: Handler) -> None:
         """Register the handler for incoming connections of the protocol that a dialing peer names.

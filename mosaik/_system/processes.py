@@ -68,6 +68,15 @@ async def start_process(
     return await asyncio.create_subprocess_exec(*command, env=environ, **options)
 
 
+def is_killed_by(pid: int, signum: int) -> bool:
+    """Return True if a process neither handles, ignores nor blocks a signal. Only Linux tells of it."""
+    with suppress(OSError), open(f"/proc/{pid}/status", "rb") as lines:
+        names = (b"SigCgt:", b"SigIgn:", b"SigBlk:")
+        masks = [int(line.split()[1], 16) for line in lines if line.startswith(names)]
+        return bool(masks) and not any(mask & (1 << (signum - 1)) for mask in masks)
+    return False
+
+
 def exit_with_parent(parent: int) -> None:
     """End this process when its parent exits for any reason.
 

@@ -18,6 +18,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Final
 
 from mosaik._system.forks import in_forked_child
+from mosaik._system.held_signals import take_held
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -42,7 +43,7 @@ STOP_SIGNALS: Final = (signal.SIGINT, _TERMINATE)
 def on_signals(
     loop: AbstractEventLoop, signums: Iterable[int], callback: Callable[[], object]
 ) -> None:
-    """Run a callback on the main thread's loop whenever one of the signals arrives."""
+    """Run a callback on the main thread's loop whenever one of the signals arrives, or has been held."""
 
     def schedule(*_: object) -> None:
         with suppress(RuntimeError):  # The loop is closed, and the process is about to exit.
@@ -53,6 +54,8 @@ def on_signals(
             loop.add_signal_handler(signum, callback)
         except NotImplementedError:
             signal.signal(signum, schedule)
+        if take_held(signum):
+            loop.call_soon(callback)
 
 
 def ignore_signals(signums: Iterable[int]) -> None:

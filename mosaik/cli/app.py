@@ -7,8 +7,10 @@ summaries are therefore listed here.
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import sys
+import traceback
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,7 +19,7 @@ import click
 import mosaik
 from mosaik._system.console import is_broken_pipe, use_utf8_output
 from mosaik._system.files import open_file
-from mosaik._system.signals import interrupted_by_sigterm
+from mosaik._system.service_manager import for_stderr, is_journal
 from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores
 from mosaik.errors import MosaikError
@@ -49,6 +51,7 @@ _COMMANDS: Final = {
     "query": ("cluster.calls", "Run a query of your machine."),
     "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
     "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
+    "reload": ("reload", "Reload this host's node, and exit with the outcome."),
     "schema": ("schema", "Check whether a machine's code fits existing data."),
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
     "state": ("state", "Show or export the state of a Machine, and show its history."),
@@ -72,15 +75,6 @@ def cli() -> None:
     """Run and administer Raft groups."""
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line, by default ``sys.argv[1:]``, and return the exit status.
-
-    The commands for a running cluster have more statuses; see `mosaik.cli.cluster.connection.Exit`.
-    """
-    with interrupted_by_sigterm():
-        return run_command(cli, arguments)
-
-
 def run_command(command: click.Command, arguments: Sequence[str] | None) -> int:
     """Run a command, print its error if it has one, and return the exit status."""
     use_utf8_output()
@@ -100,7 +94,7 @@ def run_command(command: click.Command, arguments: Sequence[str] | None) -> int:
     except MosaikError as error:
         from mosaik.cli.output import format_error  # Not needed for --help.
 
-        click.echo(f"mosaik: {format_error(error)}", err=True)
+        _print_error(f"mosaik: {format_error(error)}")
         return FAILED
     except OSError as error:
         if is_broken_pipe(error):  # The reader closed the pipe, as `head` does.
@@ -109,13 +103,22 @@ def run_command(command: click.Command, arguments: Sequence[str] | None) -> int:
         remedy = (
             "; run this command as the file's owner" if isinstance(error, PermissionError) else ""
         )
-        click.echo(f"mosaik: {_error_prefix(error)}{error.strerror or error}{remedy}", err=True)
+        _print_error(f"mosaik: {_error_prefix(error)}{error.strerror or error}{remedy}")
         try:
             sys.stdout.flush()
         except OSError:
             _discard_output()
         return FAILED
+    except Exception:
+        if not is_journal():
+            raise
+        _print_error(traceback.format_exc().rstrip())
+        return FAILED
     return status if isinstance(status, int) else 0
+
+
+def _print_error(text: str) -> None:
+    click.echo(for_stderr(text, logging.ERROR), err=True)
 
 
 def _error_prefix(error: OSError) -> str:

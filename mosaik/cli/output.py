@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import click
 import msgspec
 
+from mosaik._system.service_manager import for_stderr
 from mosaik.errors import ConfigError, RemoteTraceback
 
 if TYPE_CHECKING:
@@ -53,14 +54,14 @@ def print_result(value: object, text: str | Iterable[str], *, as_json: bool) -> 
         print_lines([text] if isinstance(text, str) else text)
 
 
-def print_warning(message: str) -> None:
+def print_warning(message: str, level: int = logging.WARNING) -> None:
     """Print a message to standard error, with the same prefix as an error."""
-    click.echo(f"mosaik: {message}", err=True)
+    click.echo(for_stderr(f"mosaik: {message}", level), err=True)
 
 
 def print_paragraphs(message: str) -> None:
     """Print an error of several lines to standard error, with an empty line between them."""
-    print_warning("\n\n".join(map(printable, message.splitlines())))
+    print_warning("\n\n".join(map(printable, message.splitlines())), logging.ERROR)
 
 
 class _WarningPrinter(logging.Handler):

@@ -28,31 +28,31 @@ class NodeTickets:
         self._allow_group_access = allow_group_access
         self.validator: Final = build_validator(group, allow_group_access=allow_group_access)
 
-    def publish(self, discovery: Discovery) -> None:
+    def publish(self, discovery: Discovery) -> list[str]:
         """Read the ticket file and replace the ticket in this node's entry.
 
-        A missing or invalid ticket is only logged, because a node must run once to get the id for
-        which its ticket is issued. An invalid ticket never replaces a valid one.
+        A missing or invalid ticket is only logged and returned, because a node must run once to get the id
+        for which its ticket is issued. An invalid ticket never replaces a valid one.
         """
         path, me = self._group.ticket_file, discovery.me()
         if path is None:
-            return
+            return []
         remedy = (
-            f"write a ticket for {me.peer} to {path} and reload it: send `mosaik node` "
-            "SIGHUP, or call renew_tickets()"
+            f"write a ticket for {me.peer} to {path}, and run `mosaik reload` or call "
+            "renew_tickets()"
         )
         try:
             token = KeyFile(path, "ticket", limit=MAX_TOKEN + 2).content.strip()
         except ConfigError as error:
-            _logger.warning("cannot load this node's ticket: %s; %s", error, remedy)
-            return
+            return _logged(f"cannot load this node's ticket: {error}; {remedy}")
+        problems: list[str] = []
         if reason := self._rejection_reason(token, me):
             published = [ticket.data for ticket in me.tickets if ticket.class_ == Jwt.class_]
             if any(not self._rejection_reason(each, me) for each in published):
-                _logger.warning("this node keeps its old ticket: %s; %s", reason, remedy)
-                return
-            _logger.warning("peers will reject this node's ticket: %s; %s", reason, remedy)
+                return _logged(f"this node keeps its old ticket: {reason}; {remedy}")
+            problems = _logged(f"peers will reject this node's ticket: {reason}; {remedy}")
         discovery.replace_ticket(Ticket(Jwt.class_, token))
+        return problems
 
     def _rejection_reason(self, token: bytes, me: PeerEntry) -> str:
         """Return the reason why this node's ticket is invalid, or an empty string if it looks valid."""
@@ -67,16 +67,18 @@ class NodeTickets:
 
     def reload(
         self, discovery: Discovery, read_settings: Callable[[], GroupSection] | None = None
-    ) -> None:
+    ) -> list[str]:
         """Reload the issuer's keys and the ticket file. If the keys cannot be read, the old ones stay.
 
-        `read_settings` returns the current settings, or raises `ConfigError`.
+        `read_settings` returns the current settings, or raises `ConfigError`. The result has the messages
+        about what could not be reloaded.
         """
+        problems: list[str] = []
         try:
             self._reload_keys(self._group if read_settings is None else read_settings())
         except ConfigError as error:
-            _logger.error("keeping the previous issuer keys: %s", error)  # noqa: TRY400 - not a bug
-        self.publish(discovery)
+            problems = _logged(f"keeping the previous issuer keys: {error}", logging.ERROR)
+        return problems + self.publish(discovery)
 
     def _reload_keys(self, group: GroupSection) -> None:
         if self.validator is not None:
@@ -92,6 +94,11 @@ class NodeTickets:
         if (group.issuer, group.audience) != (self._group.issuer, self._group.audience):
             _logger.warning("changes to [group] issuer and audience take effect at the next start")
         self._group = group
+
+
+def _logged(problem: str, level: int = logging.WARNING) -> list[str]:
+    _logger.log(level, "%s", problem)
+    return [problem]
 
 
 def _load_issuer_keys(group: GroupSection, allow_group_access: bool) -> list[VerifyingKey]:

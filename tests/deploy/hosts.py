@@ -149,10 +149,6 @@ class Host:
         assert self._node.wait(grace) == 0
         self._node = None
 
-    def reload(self) -> None:
-        assert self._node is not None, "the node is not running"
-        self._node.send_signal(signal.SIGHUP)
-
     def kill(self) -> None:
         if self._node is not None:
             self._node.kill()

@@ -79,8 +79,8 @@ class Site:
             elif line in ("sudo systemctl stop mosaik", "sudo systemctl disable --now mosaik"):
                 host.stop(float(self._service["TimeoutStopSec"]))
             elif line == "sudo systemctl reload mosaik":
-                assert self._service["ExecReload"] == "/bin/kill -HUP $MAINPID"
-                host.reload()
+                reload = self._service["ExecReload"].removeprefix("/opt/mosaik/bin/")
+                host.run(shlex.split(reload), self._environment(host))
             else:
                 command = line.removeprefix("sudo -u mosaik ")
                 output += host.run(

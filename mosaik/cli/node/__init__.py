@@ -1,12 +1,13 @@
 """``mosaik node``: run a node."""
 
 import gc
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import click
 
-from mosaik._system.inheritance import at_start
+from mosaik._system.held_signals import StopRequested
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 
 
@@ -53,12 +54,12 @@ def node(
 ) -> int:
     """Run a node of the configured groups until SIGTERM or SIGINT.
 
-    The options override the configuration file. SIGHUP reloads the group key, the
-    ticket and the issuer's keys.
+    The options override the configuration file. `mosaik reload` or SIGHUP reloads the
+    group key, the ticket and the issuer's keys.
 
     With a COMMAND, such as `mosaik node -- gunicorn app:app`, run it beside the node, forward signals to
-    it, and exit with its status. Its clients need no configuration. SIGHUP then also checks and deploys
-    the machine's new code, before the command gets the signal.
+    it, and exit with its status. Its clients need no configuration. A reload then also checks and
+    deploys the machine's new code, before the command gets SIGHUP.
 
     If a state machine's exception ends its group, the node keeps serving its status and its other
     groups, and exits with status 1 on the signal.
@@ -71,12 +72,12 @@ def node(
         raise click.UsageError(
             "the command has the standard streams; use --log-format json, not --events"
         )
-    at_start()
     # Starting leaves little garbage, and searching for it takes a tenth of the time.
     gc.disable()  # `run_node` enables it when the groups are joined.
     click.get_current_context().call_on_close(gc.enable)
     from mosaik._system.processes import exit_with_parent
-    from mosaik.cli.config import load_config
+    from mosaik.cli.config import find_config, load_config
+    from mosaik.cli.node.controls import SignalControls
     from mosaik.cli.node.run import run_node
 
     if parent is not None:
@@ -96,11 +97,14 @@ def node(
         "logging.format": options["log_format"],
         "logging.level": options["log_level"],
     }
-    if command:
-        from mosaik.cli.node.host.supervisor import run_host
+    with suppress(StopRequested):
+        if command:
+            from mosaik.cli.node.host.supervisor import run_host
 
-        gc.enable()
-        return run_host(command, config_file, arguments, reloads=options["reload"])
-    load = partial(load_config, config_file, arguments)
-    run_node(load, events=options["events"], control=options["control"])
+            gc.enable()
+            return run_host(command, config_file, arguments, reloads=options["reload"])
+        load = partial(load_config, config_file, arguments)
+        controls = SignalControls(load, find_config(config_file))
+        with controls.reloads:
+            run_node(controls, events=options["events"], control=options["control"])
     return 0

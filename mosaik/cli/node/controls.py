@@ -1,45 +1,126 @@
-"""What tells a node's process to start, to reload its keys and to stop."""
+"""What tells a node's process to start, to reload and to stop."""
 
 import asyncio
-from collections.abc import Sequence
+import logging
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
+from mosaik._system.service_manager import service_manager
 from mosaik._system.signals import STOP_SIGNALS, on_signals
 from mosaik._system.terminal import on_hangup
+from mosaik._util.code_files import CodeFiles
+from mosaik._util.loops import run_in_thread
+from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
+from mosaik.config import Config
+from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.groups.witness import WitnessFiles
 
+_logger: Final = logging.getLogger("mosaik.node")
+
+#: Reloads the keys and tickets, and returns a message for each that could not be reloaded.
+ReloadKeys = Callable[[], Awaitable[list[str]]]
+
+
+def working_directory() -> str:
+    """Return the working directory as ``pwd -L`` does: with the links by which it was entered."""
+    logical = os.environ.get("PWD", "")
+    with suppress(OSError):
+        if os.path.isabs(logical) and os.path.samefile(logical, os.curdir):
+            return logical
+    return os.getcwd()
+
 
 class Controls:
-    """Controls a node by signals. Under a supervisor, `mosaik.cli.node.host.member` overrides that.
+    """What a node obeys: `SignalControls`, or the supervisor in `mosaik.cli.node.host.member`.
+
+    Create it before the application is imported.
 
     Attributes:
+        load: Reads the configuration anew.
+        config: The configuration at the start.
+        files: The code that runs.
         stop: Set to stop the node.
-        renew: Set to reload the keys and tickets.
         is_shutdown: Whether ``leave_on_shutdown`` applies to the stop. It does not to a restart.
         witness_files: The directory that the node shares with its workers, if it has any.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, load: Callable[[], Config], directory: str) -> None:
+        self.load: Final = load
+        self.config: Final = load()
+        self.files: Final = CodeFiles(directory)
         self.stop: Final = asyncio.Event()
-        self.renew: Final = asyncio.Event()
         self.is_shutdown = True
         self.witness_files: WitnessFiles | None = None
 
     def listen(self) -> None:
-        """Begin to set the events, on the running loop."""
+        """Begin to take requests, on the running loop."""
+        raise NotImplementedError
+
+    async def before_start(self) -> None:
+        """Return when the node may open its data directory. The machines have been imported."""
+        await run_in_thread(self.files.scan)
+
+    async def accompany(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
+        """Run beside the joined groups until cancelled."""
+        raise NotImplementedError
+
+    async def after_start(self, reload_keys: ReloadKeys) -> None:
+        """Say that the stores are open, and carry out reloads until cancelled."""
+        raise NotImplementedError
+
+    def changed_code(self) -> str | None:
+        """Return where the code on disk differs from the code that runs, if it does. This call blocks."""
+        if changed := self.files.scan():
+            return min(changed)
+        with suppress(ConfigError, OSError):
+            if _code_names(self.load()) == _code_names(self.config):
+                return None
+        return "the configuration"
+
+
+def _code_names(config: Config) -> list[str | None]:
+    return [
+        config.group.setup,
+        *(config.for_group(name).group.machine for name in config.group_names),
+    ]
+
+
+class SignalControls(Controls):
+    """Controls a node without a command, by signals and by ``mosaik reload``."""
+
+    def __init__(self, load: Callable[[], Config], config_file: str | None) -> None:
+        super().__init__(load, working_directory())
+        self.reloads: Final = Reloads(self.config.network.data_dir, config_file)
+
+    def listen(self) -> None:
         loop = asyncio.get_running_loop()
         on_signals(loop, STOP_SIGNALS, self.stop.set)
-        on_hangup(loop, reload=self.renew.set, end=self._end_with_terminal)
+        on_hangup(loop, reload=self.reloads.request, end=self._end_with_terminal)
 
     def _end_with_terminal(self) -> None:
         if not self.stop.is_set():
             self.is_shutdown = False  # Closing a window deletes no log.
             self.stop.set()
 
-    async def before_start(self) -> None:
-        """Return when the node may open its data directory. The machines have been imported."""
-
     async def accompany(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
-        """Run beside the joined groups until cancelled."""
+        self.reloads.listen()  # The data directory exists now.
         await asyncio.Event().wait()
+
+    async def after_start(self, reload_keys: ReloadKeys) -> None:
+        async def reload(_is_explicit: bool) -> Result:
+            problems = await reload_keys()
+            if (place := await run_in_thread(self.changed_code)) is None:
+                _logger.info("%s", UNCHANGED.message, extra={"event": "deploy_unchanged"})
+                return UNCHANGED.despite(problems)
+            message = (
+                f"the machine's code has changed, for example in {place}, and a node without a "
+                "command keeps its old code; restart the node"
+            )
+            _logger.warning("%s", message, extra={"event": "deploy_refused"})
+            return Result(Outcome.REFUSED, message).despite(problems)
+
+        await run_in_thread(service_manager.ready)
+        await self.reloads.serve(reload)

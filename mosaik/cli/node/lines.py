@@ -10,6 +10,7 @@ from threading import Event, Thread
 from typing import Final
 
 from mosaik._system.console import is_broken_pipe
+from mosaik._system.service_manager import with_priority
 
 #: Seconds that a stopping node waits for its last lines to be written.
 _FLUSH_TIMEOUT: Final = 2.0
@@ -73,8 +74,9 @@ class LineWriter:
 class BackgroundHandler(logging.Handler):
     """Logs through a `LineWriter`. While that is far behind, records are dropped and counted."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, *, is_journal: bool = False) -> None:
         super().__init__()
+        self._is_journal: Final = is_journal
         self._output: Final = descriptor
         self._lines: Final = LineWriter(descriptor)
         self._pid: Final = os.getpid()
@@ -104,4 +106,7 @@ class BackgroundHandler(logging.Handler):
             self._dropped = 0
 
     def _encode(self, record: logging.LogRecord) -> bytes:
-        return self.format(record).encode(errors="backslashreplace") + b"\n"
+        text = self.format(record)
+        if self._is_journal:
+            text = with_priority(text, record.levelno)
+        return text.encode(errors="backslashreplace") + b"\n"

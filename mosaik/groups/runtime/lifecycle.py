@@ -188,6 +188,8 @@ class RunningGroup:
         self.is_volatile = True
         """False if the log that was opened last survives the process."""
         self._served = False
+        self.has_opened: Final = asyncio.Event()
+        """Set once the store has been opened and accepted for the first time."""
         self._rescue_outcome = ""
         #: True from serving a log on a server until the server has confirmed it at the end.
         self._is_unconfirmed = False
@@ -404,6 +406,7 @@ class RunningGroup:
                 self.shipper.attach(opened)
             if not self._served:
                 self._served = True
+                self.has_opened.set()
                 self._record_start(opened, core.view)
                 if not core.view.cluster_id:
                     self.guard.begin(volatile=opened.volatile)

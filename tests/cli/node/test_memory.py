@@ -31,9 +31,12 @@ def allocate(count, size):
     half = before + count * size // mmap.PAGESIZE // 2
     return blocks, lambda: resident_pages() < half
 
+class Exiting:
+    config = property(lambda _: sys.exit())
+
 bytearray(30_000_000)  # Freeing this raises glibc's thresholds.
 with suppress(SystemExit):
-    run.run_node(sys.exit, events=False, control=False)
+    run.run_node(Exiting(), events=False, control=False)
 """
 _SMALL_BLOCKS = """
 async def main():

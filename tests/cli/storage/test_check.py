@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from mosaik.cli.app import main
+from mosaik.cli import main
 from mosaik.cli.storage.check import url_template
 from mosaik.errors import ConfigError
 from mosaik.testing.faults import DiskFaults

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.cli.app import main
+from mosaik.cli import main
 from mosaik.cli.storage import check_bucket
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3

@@ -41,8 +41,8 @@ async def check_successor(config: Config, *, may_lose_data: bool) -> None:
                 status = await operator.status()
         except MosaikError as error:
             raise ConfigError(
-                f"cannot ask the group {name!r} whether it accepts the new code: {error}. Send SIGHUP "
-                "again when it answers, or restart `mosaik node` to deploy without the check"
+                f"cannot ask the group {name!r} whether it accepts the new code: {error}. Run "
+                "`mosaik reload` again when it answers, or restart `mosaik node` to deploy without the check"
             ) from error
         if refusals := describe_refusals(changes):
             raise GroupMismatch(f"the group {name!r} would refuse the new code: {refusals}")

@@ -23,6 +23,8 @@ _logger: Final = logging.getLogger("mosaik.node")
 
 #: Seconds between two looks at processes that were asked to exit. They need not be children of this one.
 _POLL_INTERVAL: Final = 0.05
+#: Seconds to wait for the last notices of a member that has exited. A descendant may hold its pipe.
+_DRAIN_TIMEOUT: Final = 2.0
 
 
 class Child:
@@ -105,7 +107,11 @@ class Command(Child):
 
 
 class MemberProcess(Child):
-    """A member. ``on_edit`` is called for each `Notice.EDITED`."""
+    """A member. ``on_edit`` is called for each `Notice.EDITED`.
+
+    Attributes:
+        problems: Those of its last answer to `Request.RELOAD`.
+    """
 
     def __init__(self, launch: Launch, on_edit: Callable[[], None]) -> None:
         # Without -P, the application's modules could hide those that mosaik imports.
@@ -118,6 +124,8 @@ class MemberProcess(Child):
         assert self.process.stdin is not None
         self._input: Final = self.process.stdin
         self._on_edit: Final = on_edit
+        self.problems: list[str] = []
+        self._failure: Final[asyncio.Future[list[str]]] = self._loop.create_future()
         self._notices: Final[asyncio.Queue[str | None]] = asyncio.Queue()
         self.exited.add_done_callback(lambda _: self._on_exit())
         Thread(target=self._read, name="mosaik-notices", daemon=True).start()
@@ -132,6 +140,13 @@ class MemberProcess(Child):
             if (notice := await self._notices.get()) in expected:
                 return Notice(notice)
         return None
+
+    async def failure(self) -> str:
+        """Return why the member has exited."""
+        await asyncio.wait([self._failure], timeout=_DRAIN_TIMEOUT)
+        if self._failure.done():
+            return "\n".join(self._failure.result())
+        return f"the new member has ended with status {self.exited.result()}"
 
     async def stop(self, timeout: float) -> None:
         """Let the member stop in order. Kill it after ``timeout`` seconds, as an init system would."""
@@ -160,12 +175,16 @@ class MemberProcess(Child):
         with self.process.stdout as lines:
             for line in lines:
                 if line.startswith(b'{"event"'):  # A `sitecustomize` may have printed something.
-                    self._call_on_loop(self._on_notice, json.loads(line)["event"])
+                    self._call_on_loop(self._on_notice, json.loads(line))
 
-    def _on_notice(self, notice: str) -> None:
+    def _on_notice(self, event: dict[str, Any]) -> None:
+        notice = event["event"]
         if notice == Notice.EDITED:
             self._on_edit()
+        elif notice == Notice.FAILED:
+            self._failure.set_result(event["problems"])
         else:
+            self.problems = event.get("problems", self.problems)
             self._notices.put_nowait(notice)
 
     def _on_exit(self) -> None:

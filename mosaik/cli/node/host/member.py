@@ -24,13 +24,13 @@ from mosaik._util.code_files import CodeFiles, Stamp
 from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.app import run_command
 from mosaik.cli.config import load_config
-from mosaik.cli.node.controls import Controls
+from mosaik.cli.node.controls import Controls, ReloadKeys
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
 from mosaik.cli.node.run import run_node
-from mosaik.cli.node.stdio import EventWriter
+from mosaik.cli.node.stdio import EventWriter, ReportEvent
+from mosaik.cli.output import format_error
 from mosaik.client.parent_node import client_arguments
-from mosaik.config import Config
-from mosaik.errors import ConfigError, GroupTerminated
+from mosaik.errors import GroupTerminated
 from mosaik.groups import Group
 
 _logger: Final = logging.getLogger("mosaik.node")
@@ -45,16 +45,16 @@ _MAX_LINE: Final = 1 << 20
 class _Supervised(Controls):
     """Carries out the supervisor's requests."""
 
-    def __init__(self, launch: Launch) -> None:
-        super().__init__()
+    def __init__(self, launch: Launch, notify: ReportEvent) -> None:
+        super().__init__(
+            partial(load_config, launch.config_file, launch.arguments), launch.directory
+        )
         self.is_shutdown = False
         self.witness_files = launch.witness_files
-        self.load: Final = partial(load_config, launch.config_file, launch.arguments)
         self._launch: Final = launch
-        self._notify: Final = EventWriter().report
-        self._files: Final = CodeFiles(launch.directory)
-        CodeFiles.of_process = self._files
-        self._code_names: Final = _code_names(self.load())
+        self._notify: Final = notify
+        self._reload_requested: Final = asyncio.Event()
+        CodeFiles.of_process = self.files
         self._may_start: Final = asyncio.Event()
         self._reading: asyncio.Task[None]
 
@@ -69,25 +69,32 @@ class _Supervised(Controls):
                     case Request.START:
                         self._may_start.set()
                     case Request.RELOAD:
-                        self.renew.set()
-                        self._notify(await run_in_thread(self._compare_code))
+                        self._reload_requested.set()
                     case Request.SHUT_DOWN:
                         self.is_shutdown = True
                         return
 
+    async def after_start(self, reload_keys: ReloadKeys) -> None:
+        self._notify(Notice.STARTED)
+        while True:
+            await self._reload_requested.wait()
+            self._reload_requested.clear()
+            problems = await reload_keys()
+            self._notify(await run_in_thread(self._compare_code), problems=problems)
+
     def _compare_code(self) -> Notice:
-        if changed := self._files.scan():
-            _logger.info("the machine's code has changed, for example in %s", min(changed))
+        if (place := self.changed_code()) is not None:
+            _logger.info("the machine's code has changed, for example in %s", place)
             return Notice.CHANGED
-        with suppress(ConfigError, OSError):  # The successor will report it.
-            if _code_names(self.load()) == self._code_names:
-                os.chdir(self._launch.directory)  # The previous release may be deleted.
-                self._files.accept()
-                return Notice.UNCHANGED
-        return Notice.CHANGED
+        try:
+            os.chdir(self._launch.directory)  # The previous release may be deleted.
+        except OSError:  # The supervisor will report it.
+            return Notice.CHANGED
+        self.files.accept()
+        return Notice.UNCHANGED
 
     async def before_start(self) -> None:
-        await run_in_thread(self._files.scan)
+        await super().before_start()
         if self._launch.is_successor:
             from mosaik.cli.node.host.check import check_successor  # Slow to import.
 
@@ -112,19 +119,12 @@ class _Supervised(Controls):
         previous: dict[str, Stamp] = {}
         while True:
             await asyncio.sleep(_RELOAD_INTERVAL if self._launch.reloads else _SCAN_INTERVAL)
-            changed = await run_in_thread(self._files.scan)
+            changed = await run_in_thread(self.files.scan)
             for group in groups:
                 group._running.state.has_outdated_code = bool(changed)  # pyright: ignore[reportPrivateUsage]
             if self._launch.reloads and changed and changed != previous:
                 self._notify(Notice.EDITED)
             previous = changed
-
-
-def _code_names(config: Config) -> list[str | None]:
-    return [
-        config.group.setup,
-        *(config.for_group(name).group.machine for name in config.group_names),
-    ]
 
 
 @click.command()
@@ -133,8 +133,16 @@ def _member() -> None:
     with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as pipe:
         launch = msgspec.json.decode(pipe.readline(_MAX_LINE), type=Launch)
     sys.path.insert(0, launch.directory)
-    controls = _Supervised(launch)
-    run_node(controls.load, events=False, control=False, controls=controls)
+    events = EventWriter()
+    try:
+        run_node(_Supervised(launch, events.report), events=False, control=False)
+    except Exception as error:
+        # `run_node` raises Exit for an error that it has shown already.
+        is_shown = isinstance(error, click.exceptions.Exit)
+        reason = format_error(error.__cause__ or error if is_shown else error)
+        events.report(Notice.FAILED, problems=[reason])
+        events.close()
+        raise
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 The member's standard input carries a `Launch` as one line of JSON, and then one `Request` per line. Its
 end stops the member, which stays in its groups. Standard output carries each `Notice` as an event of
-`mosaik.cli.node.stdio`.
+`mosaik.cli.node.stdio`, which may have a list of messages as ``problems``.
 
 A deploy may start a member of a later release of mosaik, so change none of these names.
 """
@@ -51,9 +51,13 @@ class Notice(StrEnum):
 
     #: From a successor: the groups would accept its code. Otherwise it says why not, and exits.
     ACCEPTED = "accepted"
+    #: It has opened its stores.
+    STARTED = "started"
+    #: It is about to exit because of an error. That is the event's only problem.
+    FAILED = "failed"
     #: It has caught up in all its groups.
     ONLINE = "online"
-    #: Whether the code on disk differs from the code that runs.
+    #: Whether the code on disk differs from the code that runs. The problems are those of the keys.
     CHANGED = "changed"
     UNCHANGED = "unchanged"
     #: With ``--reload``: a file was saved, and the code differs.

@@ -21,31 +21,39 @@ A deploy has four steps, and only one deploy runs at a time:
    that runs, and the time for its imports is no downtime.
 4. The command gets SIGHUP, unless an edit has caused the deploy. A development server notices edits
    itself, and would die of the signal. If another deploy is waiting, the signal waits for that one,
-   because the workers would load its files before they have been checked.
+   because the workers would load its files before they have been checked. It also waits for a command that
+   has just started and has no handler yet.
+
+No deploy begins before the first member has opened its stores. `mosaik.cli.node.reloads` queues the requests.
 """
 
 import asyncio
 import logging
 import os
+import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from mosaik._system.command_tree import FORWARDED_SIGNALS, imitate_signal
+from mosaik._system.held_signals import stoppable
 from mosaik._system.inheritance import at_start
 from mosaik._system.locked_files import temporary_locked_files
 from mosaik._system.orphans import adopt_orphans, reap_orphans
 from mosaik._system.ports import free_ports
+from mosaik._system.processes import is_killed_by
+from mosaik._system.service_manager import service_manager
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik._system.terminal import on_hangup
-from mosaik._util.loops import run_together
+from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.config import find_config, load_config
+from mosaik.cli.node.controls import working_directory
 from mosaik.cli.node.host.children import Child, Command, MemberProcess
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
+from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
 from mosaik.cli.node.run import configure_logging
 from mosaik.client.parent_node import describe_node
 from mosaik.config import Config
@@ -65,8 +73,13 @@ _ONLINE_TIMEOUT: Final = 60.0
 _STOP_TIMEOUT: Final = 30.0
 #: Seconds for which a command may act on the SIGHUP of a closed terminal, before it gets SIGTERM.
 _HANGUP_TIMEOUT: Final = 3.0
+#: Seconds from its start in which a command may install a handler for SIGHUP, and between two looks.
+_HANDLER_TIMEOUT: Final = 30.0
+_HANDLER_INTERVAL: Final = 0.1
 #: Seconds between two searches for orphans that have exited.
 _REAP_INTERVAL: Final = 0.5
+
+_STOPPING: Final = Result(Outcome.FAILED, "the node is stopping")
 
 
 def run_host(
@@ -76,7 +89,7 @@ def run_host(
 
     If a signal has killed the command, it kills this process too, after the member has stopped.
     """
-    directory = _working_directory()
+    directory = working_directory()
     if config_file := find_config(config_file):
         config_file = os.path.join(directory, config_file)
     config = load_config(config_file, arguments)
@@ -93,7 +106,9 @@ def run_host(
     if key_file := arguments.get("group.key_file"):  # The command may change its directory.
         arguments["group.key_file"] = os.path.join(directory, key_file)
     grace = config.consensus.task_grace_period or 0.0
-    with temporary_locked_files() as witness_files:
+    with stoppable():  # A node that was stopped during its imports starts no command.
+        requests = Reloads(arguments["network.data_dir"], config_file)
+    with requests, temporary_locked_files() as witness_files:
         launch = Launch(
             directory=directory,
             config_file=config_file,
@@ -102,7 +117,7 @@ def run_host(
             witness_files=witness_files,
         )
         environ = os.environ | describe_node(config_file, arguments, witness_files)
-        supervisor = _Supervisor(launch, grace)
+        supervisor = _Supervisor(launch, requests, grace)
         status = asyncio.run(supervisor.run(command, environ))
     if supervisor.fatal_signal is not None:
         # A shell ends a script only if Ctrl-C has killed its child, and systemd counts 143 as a failure.
@@ -110,15 +125,6 @@ def run_host(
             handler.flush()
         imitate_signal(supervisor.fatal_signal)
     return status
-
-
-def _working_directory() -> str:
-    """Return the working directory as ``pwd -L`` does: with the links by which it was entered."""
-    logical = os.environ.get("PWD", "")
-    with suppress(OSError):
-        if os.path.isabs(logical) and os.path.samefile(logical, os.curdir):
-            return logical
-    return os.getcwd()
 
 
 def _fixed_settings(config: Config) -> dict[str, str | None]:
@@ -152,8 +158,13 @@ def _resolve_links(path: str) -> str:
     return os.path.join(_resolve_links(parent), name)
 
 
+def _logged(reason: str) -> str:
+    _logger.warning("%s", reason)
+    return reason
+
+
 class _Supervisor:
-    def __init__(self, launch: Launch, task_grace_period: float) -> None:
+    def __init__(self, launch: Launch, reloads: Reloads, task_grace_period: float) -> None:
         self._member_stop_timeout: Final = _STOP_TIMEOUT + task_grace_period
         self._launch: Final = launch
         self._command: Command
@@ -162,9 +173,10 @@ class _Supervisor:
         self._children: list[Child] = []
         self._member_ended: Final = asyncio.Event()
         self._terminal_closed: Final = asyncio.Event()
-        self._deploy_requested: Final = asyncio.Event()
-        #: The signal that the command gets after the next deploy.
-        self._hangup: int | None = None
+        self._reloads: Final = reloads
+        #: Whether the command gets SIGHUP after the next deploy.
+        self._owes_hangup = False
+        self._started_at: Final = time.monotonic()
         self._is_stopping = False
         #: The signal that has killed the command, unless the member's end has caused that.
         self.fatal_signal: int | None = None
@@ -180,7 +192,7 @@ class _Supervisor:
         loop = asyncio.get_running_loop()
         for signum in FORWARDED_SIGNALS:
             on_signals(loop, [signum], partial(self._on_signal, signum))
-        on_hangup(loop, reload=self._on_hangup, end=self._terminal_closed.set)
+        on_hangup(loop, reload=self._reloads.request, end=self._terminal_closed.set)
         reaping = asyncio.create_task(self._reap())
         try:
             self._promote(self._start_member(self._launch))
@@ -223,10 +235,6 @@ class _Supervisor:
         await asyncio.wait([self._command.exited], timeout=_HANGUP_TIMEOUT)
         await self._command.terminate(_STOP_TIMEOUT)
 
-    def _on_hangup(self) -> None:
-        self._hangup = next(iter(HANGUP_SIGNALS))
-        self._deploy_requested.set()
-
     def _on_signal(self, signum: int) -> None:
         # A script's background job ignores the Ctrl-C that is meant for the foreground.
         if signum in STOP_SIGNALS and signum not in at_start().ignored_signals:
@@ -234,7 +242,7 @@ class _Supervisor:
         self._command.forward(signum)
 
     def _start_member(self, launch: Launch) -> MemberProcess:
-        member = MemberProcess(launch, on_edit=self._deploy_requested.set)
+        member = MemberProcess(launch, on_edit=partial(self._reloads.request, is_explicit=False))
         self._children.append(member)
         return member
 
@@ -249,30 +257,32 @@ class _Supervisor:
         self._member_ended.set()
 
     async def _deploy_on_request(self) -> None:
-        while True:
-            await self._deploy_requested.wait()
-            self._deploy_requested.clear()
-            hangup, self._hangup = self._hangup, None
-            if await self._deploy() and hangup is not None and not self._is_stopping:
-                if self._deploy_requested.is_set():
-                    self._hangup = hangup
-                else:
-                    self._command.send_signal(hangup)
+        if await self._member.receive(Notice.STARTED):
+            self._reloads.listen()  # The data directory exists now.
+            await run_in_thread(service_manager.ready)
+            await self._reloads.serve(self._deploy)
+        await asyncio.Event().wait()  # The member's exit ends the node.
 
-    async def _deploy(self) -> bool:
-        """Return True if the member runs the code on disk afterwards."""
+    async def _deploy(self, is_explicit: bool) -> Result:
+        hangs_up, self._owes_hangup = is_explicit or self._owes_hangup, False
         answer = await self._reload_member()
+        problems = self._member.problems
         if answer is None or self._is_stopping:
-            return False
+            return _STOPPING
         if answer is Notice.UNCHANGED:
-            _logger.info("the machine's code is unchanged", extra={"event": "deploy_unchanged"})
-            return True
-        if (successor := await self._start_successor()) is None:
-            _logger.error(
-                "the new code is refused, so the old code serves on",
-                extra={"event": "deploy_refused"},
-            )
-            return False
+            _logger.info("%s", UNCHANGED.message, extra={"event": "deploy_unchanged"})
+            result = UNCHANGED
+        else:
+            result = await self._replace_member()
+        if hangs_up and (result.is_success or result.outcome is Outcome.OFFLINE):
+            problems = problems + await self._reload_command()
+        return result.despite(problems)
+
+    async def _replace_member(self) -> Result:
+        if isinstance(successor := await self._start_successor(), str):
+            message = "the new code is refused, so the old code serves on"
+            _logger.error("%s", message, extra={"event": "deploy_refused"})
+            return Result(Outcome.REFUSED, f"{message}: {successor}")
         self._member.exited.remove_done_callback(self._on_member_exit)
         await self._member.stop(self._member_stop_timeout)
         self._children.remove(self._member)
@@ -280,17 +290,33 @@ class _Supervisor:
         successor.send(Request.START)
         try:
             if not await asyncio.wait_for(successor.receive(Notice.ONLINE), _ONLINE_TIMEOUT):
-                return False
+                return _STOPPING
         except TimeoutError:  # The workers' calls wait, or go to the other members.
-            _logger.warning(
-                "the member runs the new code, but is not online after %g s; see `mosaik status` "
-                "before you deploy to another host",
-                _ONLINE_TIMEOUT,
-                extra={"event": "deploy_offline"},
+            message = (
+                f"the member runs the new code, but is not online after {_ONLINE_TIMEOUT:g} s; see "
+                "`mosaik status` before you deploy to another host"
             )
+            _logger.warning("%s", message, extra={"event": "deploy_offline"})
+            return Result(Outcome.OFFLINE, message)
+        message = "the new code is deployed"
+        _logger.info("%s", message, extra={"event": "deployed"})
+        return Result(Outcome.DEPLOYED, message)
+
+    async def _reload_command(self) -> list[str]:
+        """Send the command SIGHUP, now or after the next deploy. Return what has gone wrong."""
+        hangup, deadline = HANGUP_SIGNALS[0], self._started_at + _HANDLER_TIMEOUT
+        would_die = partial(run_in_thread, is_killed_by, self._command.process.pid, hangup)
+        while (is_fatal := await would_die()) and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+            await asyncio.sleep(_HANDLER_INTERVAL)
+        if self._is_stopping:
+            return [_STOPPING.message]
+        if self._reloads.is_requested:
+            self._owes_hangup = True
         else:
-            _logger.info("the new code is deployed", extra={"event": "deployed"})
-        return True
+            self._command.send_signal(hangup)
+        if is_fatal:
+            return ["the command does not handle SIGHUP, so the node ends; deploy it by a restart"]
+        return []
 
     async def _reload_member(self) -> Notice | None:
         """Return whether the member's code has changed, or None if it has exited."""
@@ -305,23 +331,24 @@ class _Supervisor:
         finally:
             warning.cancel()
 
-    async def _start_successor(self) -> MemberProcess | None:
-        """Return a waiting member with the new code, or None after the reason has been logged."""
+    async def _start_successor(self) -> MemberProcess | str:
+        """Return a waiting member with the new code, or the reason why not, which has been logged."""
         try:
             successor = self._start_member(replace(self._launch, is_successor=True))
         except OSError as error:
-            _logger.warning("cannot start a member: %s", error)
-            return None
+            return _logged(f"cannot start a member: {error}")
         try:
-            if await asyncio.wait_for(successor.receive(Notice.ACCEPTED), _CHECK_TIMEOUT):
-                if not self._is_stopping:
-                    return successor
-                _logger.warning("the command is stopping, and its last requests need the member")
+            if not await asyncio.wait_for(successor.receive(Notice.ACCEPTED), _CHECK_TIMEOUT):
+                reason = await successor.failure()
+            elif self._is_stopping:
+                reason = _logged("the command is stopping, and its last requests need the member")
+            else:
+                return successor
         except TimeoutError:
-            _logger.warning("importing and checking the new code took over %g s", _CHECK_TIMEOUT)
+            reason = _logged(f"importing and checking the new code took over {_CHECK_TIMEOUT:g} s")
         await successor.kill()
         self._children.remove(successor)
-        return None
+        return reason
 
     async def _reap(self) -> None:
         while True:

@@ -1,0 +1,102 @@
+"""What a process tells systemd: its state, as in sd_notify(3), and the priority of its log lines.
+
+Without systemd's variables in the environment, all of this does nothing. A thread extends the timeouts,
+because an import or the application's ``setup`` occupies the main thread for as long as it takes.
+
+This module is imported before the slow ones, so that it can extend the timeout for them.
+"""
+
+import os
+import socket
+import sys
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from threading import Event, Thread
+from typing import Final
+
+#: Seconds between two extensions of the timeout, and the seconds for which each asks.
+_EXTENSION_INTERVAL: Final = 5.0
+_EXTENSION: Final = 60
+#: Seconds for which a message waits if the manager's queue is full.
+_SEND_TIMEOUT: Final = 5.0
+#: syslog's priority for each level of `logging`, from CRITICAL to INFO. All below is 7.
+_PRIORITIES: Final = {50: 2, 40: 3, 30: 4, 20: 6}
+_STDERR: Final = 2
+
+
+class _ServiceManager:
+    """The manager that has started this process."""
+
+    def __init__(self) -> None:
+        self._address = ""
+        self._has_started = Event()
+
+    @contextmanager
+    def attached(self) -> Generator[None]:
+        """Take ``NOTIFY_SOCKET`` away from child processes, and extend the timeout until `ready`."""
+        address = os.environ.pop("NOTIFY_SOCKET", "")
+        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._has_started = self._extend_timeout()
+        try:
+            yield
+        finally:
+            self._has_started.set()
+            self._address = ""
+
+    def ready(self) -> None:
+        """Say that the start is complete. This call may block."""
+        self._has_started.set()
+        self._send("READY=1")
+
+    @contextmanager
+    def extending_timeout(self) -> Generator[None]:
+        """Keep the manager waiting for as long as the block takes."""
+        is_done = self._extend_timeout()
+        try:
+            yield
+        finally:
+            is_done.set()
+
+    def _extend_timeout(self) -> Event:
+        """Return the event that ends the extensions."""
+        is_done = Event()
+
+        def extend() -> None:
+            while True:
+                self._send(f"EXTEND_TIMEOUT_USEC={_EXTENSION * 1_000_000}")
+                if is_done.wait(_EXTENSION_INTERVAL):
+                    return
+
+        if self._address:
+            Thread(target=extend, name="mosaik-notify", daemon=True).start()
+        return is_done
+
+    def _send(self, message: str) -> None:
+        if sys.platform != "win32" and (address := self._address):
+            # A manager that hears nothing reports a timeout.
+            with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+                sender.settimeout(_SEND_TIMEOUT)
+                sender.connect(address)
+                sender.send(message.encode())
+
+
+service_manager: Final = _ServiceManager()
+
+
+def is_journal() -> bool:
+    """Return True if standard error leads to the journal. The variable alone outlives a redirection."""
+    with suppress(OSError):
+        status = os.fstat(_STDERR)
+        return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+    return False
+
+
+def with_priority(text: str, level: int) -> str:
+    """Mark each line with a level of `logging`, because the journal makes a record of each."""
+    priority = next((value for least, value in _PRIORITIES.items() if level >= least), 7)
+    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
+
+
+def for_stderr(text: str, level: int) -> str:
+    """Return the text `with_priority` if standard error leads to the journal, and otherwise as it is."""
+    return with_priority(text, level) if is_journal() else text
