@@ -21,7 +21,8 @@ that is ready, and does not wait for its tasks.
 
 **The rest** only spreads the load: the node that starts first, or survives longest, would lead nearly all
 groups. A node with many groups regularly looks at those that it leads, and transfers a few at a time. The
-target must have been preferred for a while, over the same bond, and have no problem at all.
+target must have been preferred for a while, over the same bond, and have no problem at all. Such a move can
+wait, so it is left out while a task runs in the group.
 
 A leader that an application or operator has chosen is *pinned* (`mosaik.consensus.raft.transfer`). It stays,
 unless it cannot read the data or a call has needed other code.
@@ -145,14 +146,14 @@ class LeaderMover:
         plan.required_index, plan.commit_index = plan.commit_index, running.view.commit_index
         if plan.target != target.id:
             plan.target, plan.preferred_since = target.id, now
-        return now >= plan.preferred_since + plan.delay
+        return now >= plan.preferred_since + plan.delay and not running.task_drain.has_runs
 
     async def _move(self, running: RunningGroup) -> None:
-        # No task is held up for a target that is not ready. After the wait, it must still be.
-        if running.host.leader.task_runner is None or await self._ready_target(running):
+        target = await self._ready_target(running)
+        # A task may have started meanwhile. Nothing is awaited between this check and the hold on starts.
+        if target is not None and not running.task_drain.has_runs:
             async with running.task_drain.before_transfer():
-                if (target := await self._ready_target(running)) is not None:
-                    await self._transfer(running, target)
+                await self._transfer(running, target)
 
     async def _ready_target(self, running: RunningGroup) -> Bond | None:
         plan, statuses = self._plans[running], running.mesh.statuses

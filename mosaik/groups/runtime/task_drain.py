@@ -39,6 +39,12 @@ class TaskDrain:
         self._replies: dict[Bond, asyncio.Event] = {}
         self._serving: dict[Bond, asyncio.Task[None]] = {}
 
+    @property
+    def has_runs(self) -> bool:
+        """At the leader, True if a transfer now could interrupt a task."""
+        runner = self._host.leader.task_runner
+        return runner is not None and runner.has_runs()
+
     @asynccontextmanager
     async def before_transfer(self) -> AsyncGenerator[None]:
         """Wait for the runs, and start none within the block. If the transfer fails, the rest go on."""

@@ -49,6 +49,10 @@ Defer = Callable[[Hindrance, bool], bool]
 class TaskRunner(Protocol):
     """The functions of tasks that run on this node."""
 
+    def has_runs(self) -> bool:
+        """Return True if a task is running, or if its start has been proposed."""
+        ...
+
     def holding_starts(self) -> AbstractContextManager[None]:
         """Start no task within this block."""
         ...

@@ -69,16 +69,6 @@ async def purge(nodes: list[Node]) -> None:
     await nodes[0].group.purge()
 
 
-async def spread(nodes: list[Node]) -> None:
-    running, mover = nodes[0].group._running, leadership.LeaderMover(list)
-    with pytest.MonkeyPatch.context() as patch:
-        returns(leadership._target, running.bonds.get(nodes[1].peer)).plant(patch)
-        returns(leadership._is_ready, True).plant(patch)
-        mover._is_due(running, 0)
-        await mover._move(running)
-    assert not nodes[0].group.is_leader
-
-
 MOVES: Final = (
     stop_of_all,
     stop_of_followers_first,
@@ -86,7 +76,6 @@ MOVES: Final = (
     transfer,
     leave,
     purge,
-    spread,
 )
 BUGS: Final[dict[Move, Change]] = {
     stop_of_all: edits(TaskDrain.before_quorum_ends, "port.peer not in voters", "True"),
@@ -114,6 +103,65 @@ async def test_running_task_is_repeated_with_planted_bug(
 ) -> None:
     BUGS[move].plant(monkeypatch)
     assert ("slow", 2) in await runs_across(move, await start_slow_task(nodes))
+
+
+async def spreading_spares_a_task(nodes: Nodes, moment: str, patch: pytest.MonkeyPatch) -> None:
+    """Begin a task at a moment of a move. The leader must stay until the task has ended."""
+    await nodes.form(Office(), Office(), Office(), task_grace_period=0.2)
+    leader, target, _ = await nodes.by_role()
+    running, mover = leader.group._running, leadership.LeaderMover(list)
+    worker: Any = running.host.leader.task_runner
+    may_end = asyncio.Event()
+
+    async def body(_: TaskRun) -> None:
+        await may_end.wait()
+
+    async def begin_task(_: object) -> None:
+        await leader.group.execute(Office.add("long"))
+        if moment == "proposed":
+            assert worker._alarm.is_ringing
+            assert not worker._runs
+        else:
+            await until(lambda: SCRIPT.runs)
+
+    SCRIPT.bodies["long"] = body
+    returns(leadership._target, running.bonds.get(target.peer)).plant(patch)
+    returns(leadership._is_ready, True).plant(patch)
+    mover._is_due(running, 0)
+    assert mover._is_due(running, 10)
+    with pytest.MonkeyPatch.context() as inner:
+        inner.setattr(type(running.mesh.statuses), "refresh", begin_task)
+        await mover._move(running)
+    assert leader.group.is_leader, "moved"
+    assert not mover._is_due(running, 10)
+    may_end.set()
+    await until(lambda: mover._is_due(running, 10))
+    await mover._move(running)
+    assert (leader.group.is_leader, SCRIPT.labels) == (False, ["long"])
+
+
+SPREADING_BUGS: Final = {
+    "running": edits(leadership.LeaderMover._move, "running.task_drain.has_runs", "False"),
+    "proposed": edits(TaskWorker.has_runs, "self._alarm.is_ringing", "False"),
+}
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("moment", SPREADING_BUGS)
+async def test_spreading_is_left_out_if_a_task_starts_after_the_decision(
+    moment: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await spreading_spares_a_task(nodes, moment, monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("moment", SPREADING_BUGS)
+async def test_spreading_interrupts_a_task_with_planted_bug(
+    moment: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    SPREADING_BUGS[moment].plant(monkeypatch)
+    with pytest.raises(AssertionError, match="moved"):
+        await spreading_spares_a_task(nodes, moment, monkeypatch)
 
 
 @pytest.mark.slow

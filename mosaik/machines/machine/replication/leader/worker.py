@@ -373,6 +373,12 @@ class TaskWorker:
             names = {each.task.name for each in executions if each.is_on_thread}
         return sorted(names)
 
+    def has_runs(self) -> bool:
+        if self._runs or self._alarm.is_ringing or not self._applier.is_readable:
+            return True
+        # A start may have been applied since the last `poll`.
+        return TaskStore(self._runner.rows).count_running() > 0
+
     @contextmanager
     def holding_starts(self) -> Generator[None]:
         self._holds += 1
