@@ -527,10 +527,10 @@ def _has_schema_work(runner: Runner) -> bool:
 def _describe_failure(command: object) -> str:
     if isinstance(command, FireTimer):
         return f"the timer {command.key!r} would change nothing, and be tried again"
-    if isinstance(command, FailRun):
-        return "the task with this on_failure would be kept as failed"
-    if isinstance(command, FinishRun):
+    if isinstance(command, FinishRun) and command.command:
         return "the task that returned this command would be kept as failed"
+    if isinstance(command, FailRun | FinishRun):
+        return "the task with this on_failure would be kept as failed"
     return f"{preview(command)} would raise CommandFailed and change nothing"
 
 

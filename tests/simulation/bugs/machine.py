@@ -190,6 +190,12 @@ def failed_command_of_a_task_is_dropped(patch: pytest.MonkeyPatch) -> None:
     edits(lifecycle.keep_command, "task.has_returned", "True").plant(patch)
 
 
+@machine_bug(Property.TASK_RESULT, seeds=20)
+def failed_on_failure_is_dropped(patch: pytest.MonkeyPatch) -> None:
+    """A retry calls the function again."""
+    skips(lifecycle.keep_failure).plant(patch)
+
+
 @machine_bug(Property.LIVENESS, seeds=5)
 def lost_run_is_not_repeated(patch: pytest.MonkeyPatch) -> None:
     """A new leader waits for the tasks that an earlier one has started."""

@@ -3,7 +3,7 @@
 Some sales enqueue a delivery, known by the sale's token. Each run of that task draws a *receipt*, and
 returns a command that adds it to the state. The model does not say which run must count, only that one does.
 If that command fails, no other receipt may take its place. A task that runs out of attempts confirms
-`NO_RECEIPT` through its ``on_failure``.
+`NO_RECEIPT` through its ``on_failure``, and if that fails, the same holds.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ def is_delivered(sale: int) -> bool:
 
 def is_faulty(receipt: int, cursor: Cursor) -> bool:
     """Return True if the command with this receipt raises in an entry, which fails its task."""
-    return hash((receipt, cursor.index)) % 8 == 0
+    one_in = 2 if receipt == NO_RECEIPT else 8  # Few tasks run out of attempts.
+    return hash((receipt, cursor.index)) % one_in == 0
 
 
 class ReferenceTasks:
@@ -41,7 +42,7 @@ class ReferenceTasks:
         self._ledger: Final = ledger
         #: By committed sale: the task's id in each attempt.
         self._runs: Final[dict[int, dict[int, str]]] = {}
-        #: By sale: the receipt of a returned command that has failed.
+        #: By sale: the receipt of a command that has failed.
         self._kept: Final[dict[int, int]] = {}
 
     def on_sold(self, sale: int) -> None:
@@ -73,8 +74,7 @@ class ReferenceTasks:
         detail = f"the delivery of {sale} had returned {kept}, but {cursor} confirms {receipt}"
         ledger.require(receipt == kept, Property.TASK_RESULT, detail)
         if is_faulty(receipt, cursor):
-            if receipt != NO_RECEIPT:
-                self._kept[sale] = receipt
+            self._kept[sale] = receipt
             ledger.counts["returned commands failed"] += 1
             return 0
         ledger.counts["tasks finished"] += 1

@@ -352,7 +352,8 @@ def task(
         timezone: The IANA name of the zone for ``cron``. By default it is UTC.
         on_failure: Gets the last error as "Class: text" and then the task's arguments, and returns a command.
             The entry that fails the task applies that, and ends the task. If the command fails, the task is
-            kept as failed. It is not used for a task that has returned or was cancelled.
+            kept as failed, and a retry repeats only ``on_failure``. It is not used for a task that has
+            returned or was cancelled.
         process: Whether the function runs in a child process, which imports the machine's module. Use it for
             one that computes, or may hang or crash. A timeout or a cancellation kills the process.
             ``concurrency`` limits the processes. It then defaults to one less than the cores, from 1 to 4.

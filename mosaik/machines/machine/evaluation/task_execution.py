@@ -72,9 +72,9 @@ class Execution:
 
     def start(self) -> None:
         """Call the function in a copy of the current context. It does not raise."""
-        if self.task.has_returned:
+        if self.task.owes_command:
             command = TaskStore(self._runner.rows).command_of(self.task)
-            self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
+            self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command or None))
             return
         call = TaskStore(self._runner.rows).call_of(self.task)
         name = f"mosaik task {self.task.name}"

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from mosaik.errors import CodecError
+from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.rows.store import Change, Rows
 from mosaik.machines.machine.tasks import lifecycle
@@ -32,9 +32,10 @@ class TaskEntry:
         self.count: Final = command.apply(store, context.cursor.term, context.time_ms)
         self._finish = command if self.count and isinstance(command, FinishRun) else None
         failure = store.final_failure
-        self._failure = (
-            failure if failure and failure.task.name in definition.failure_handlers else None
+        is_owed = failure is not None and (
+            failure.task.owes_command or failure.task.name in definition.failure_handlers
         )
+        self._failure = failure if is_owed else None
         if self._failure is not None and (task := store.find(self._failure.task.id)):
             lifecycle.finish(self._removal, task, self._now_ms)
 
@@ -53,7 +54,11 @@ class TaskEntry:
             return self._finish.command
         assert self._failure is not None
         task, call = self._failure
-        command = self._definition.failure_handlers[task.name](task.error, read(call))
+        if (handler := self._definition.failure_handlers.get(task.name)) is None:
+            raise ConfigError(
+                f"{task.name} no longer has an on_failure; declare one, or use `mosaik task cancel`"
+            )
+        command = handler(self._failure.error, read(call))
         kind = type(command).__name__
         if not issubclass(type(command), Command):
             raise CodecError(f"on_failure of {task.name} must return a command, not a {kind}")
@@ -61,11 +66,9 @@ class TaskEntry:
 
     def revert(self, cause: BaseException, site: ErrorSite) -> None:
         """Keep the task, because its sequel has failed."""
-        if self._finish is not None:
+        if self._failure is None:
+            assert self._finish is not None
             self._finish.revert(self._store, cause, site, self._now_ms)
             return
-        assert self._failure is not None
         self._removal.undo()
-        if (task := self._store.find(self._failure.task.id)) is not None:
-            reason = describe_error(cause)[: lifecycle.MAX_ERROR // 5]
-            self._store.update(task, error=f"{task.error} (on_failure then failed with {reason})")
+        lifecycle.keep_failure(self._store, self._failure, describe_error(cause), self._now_ms)

@@ -12,7 +12,7 @@ from mosaik.errors import AdditionNotInForce, TimeLimitExceeded
 from mosaik.machines.machine.declarations.schedule import retry_delay_ms
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.cron import Cron
-from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore
+from mosaik.machines.machine.tasks.store import FinalFailure, Pause, Phase, TaskStore
 from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, describe_error
@@ -79,7 +79,10 @@ class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
 
 
 class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
-    """A run has returned. `Runner.run` runs the encoded `command` in the same entry, if there is one."""
+    """A run has returned. `Runner.run` runs the encoded `command` in the same entry, if there is one.
+
+    If the task has a `final_error`, its `on_failure` gives the command.
+    """
 
     id: str
     run: int
@@ -88,6 +91,8 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
             return 0
+        if task.final_error:
+            store.final_failure = FinalFailure(task, store.call_of(task))
         lifecycle.finish(store, task, now_ms)
         return 1
 

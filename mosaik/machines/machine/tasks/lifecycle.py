@@ -11,7 +11,8 @@ process is counted.
 **An outcome names its run.** It counts only while the rows show that run. The entry that removes the task
 also holds the effects of the command that it returned, which is thus applied exactly once. If that command
 fails, the rows keep it, and later runs propose it without calling the function. The entry that fails a task
-for good likewise holds the command of `on_failure`; see `evaluation.task_sequel`.
+for good likewise holds the command of `on_failure`; see `evaluation.task_sequel`. If that fails, the task
+stays as failed, even a periodic or replaced one, and later runs only repeat `on_failure`.
 
 **A new leader interrupts the runs of earlier terms**, which makes them due at once. After a transfer of the
 leadership that is free. Otherwise the run is *lost*. Lost runs are counted apart from failures, because most
@@ -124,7 +125,7 @@ def requested_changes(
 def _cancel_all(store: TaskStore, tasks: list[TaskState]) -> None:
     # The last comes first, because the removal of a task changes its successor in a queue.
     for task in reversed(tasks):
-        if not task.has_returned:  # Otherwise it is too late, and the machine must learn of that.
+        if not task.owes_command:  # Otherwise it is too late, and the machine must learn of that.
             cancel(store, task, task.due_ms)
 
 
@@ -276,14 +277,13 @@ def _give_up(
     """Set a task aside, unless it keeps no command, and its next period or a later task replaces it."""
     if not task.has_returned:
         error += _IN_DOUBT if task.is_in_doubt else ""
-        failed = msgspec.structs.replace(task, error=error)
+        failed = msgspec.structs.replace(task, error=error, site=site, failures=failures)
         store.final_failure = FinalFailure(failed, store.call_of(task))
     if task.period and task.has_returned:
         # The schedule goes on, and the command stays behind as an ordinary failed task.
         _add_next_occurrence(store, task, now_ms, error, site)
         task = store.update(task, every_ms=0, cron=None)
-        if store.size > MAX_SCHEDULED_BYTES // 2:  # The rest is for the tasks of commands.
-            store.pause(task.name, Pause.FULL)
+        _pause_schedule_if_full(store, task.name)
     if task.period or (task.is_replaced and not task.has_returned):
         finish(store, task, now_ms, error, site)
         return
@@ -297,6 +297,35 @@ def _give_up(
         site=site,
     )
     _advance_queue(store, task.queue)
+
+
+def _pause_schedule_if_full(store: TaskStore, name: str) -> None:
+    if store.size > MAX_SCHEDULED_BYTES // 2:  # The rest is for the tasks of commands.
+        store.pause(name, Pause.FULL)
+
+
+def keep_failure(store: TaskStore, failure: FinalFailure, reason: str, now_ms: int) -> None:
+    """Keep a task whose `on_failure` has failed for a `reason`, even if the entry has removed that task."""
+    task, call = failure
+    final_error = failure.error
+    reason = reason[: MAX_ERROR // 5 if store.size <= MAX_SCHEDULED_BYTES else _MAX_ERROR_WHEN_FULL]
+    error = f"{final_error} (on_failure then failed with {reason})"
+    if (stored := store.find(task.id)) is not None:
+        store.update(stored, error=error, final_error=final_error)
+        return
+    kept = msgspec.structs.replace(
+        task,
+        place=store.next_place,
+        phase=Phase.FAILED,
+        due_ms=now_ms,
+        every_ms=0,
+        cron=None,
+        error=error,
+        final_error=final_error,
+    )
+    store.add(kept, call)
+    if task.period:
+        _pause_schedule_if_full(store, task.name)
 
 
 def keep_command(store: TaskStore, task: TaskState, command: bytes) -> TaskState:

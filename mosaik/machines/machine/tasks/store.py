@@ -106,9 +106,10 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         site: Where that was raised.
         cron: The calendar schedule, in place of a period.
         has_returned: The function has done its work. A further run only proposes the kept command.
-        is_replaced: A later task has got its key, so it is not kept if it fails.
+        is_replaced: A later task has got its key, so its function is not kept for a retry if it fails.
         is_in_doubt: A run has timed out or was interrupted, and may have had its effect.
         has_company: It is a suspect, and its last run was not alone.
+        final_error: The error for an `on_failure` that has failed, or "". A further run only repeats that.
     """
 
     id: str
@@ -131,6 +132,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_replaced: bool = False
     is_in_doubt: bool = False
     has_company: bool = False
+    final_error: str = ""
 
     @property
     def period(self) -> int | Cron:
@@ -147,6 +149,11 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.phase in (Phase.RUNNING, Phase.CANCELLING)
 
     @property
+    def owes_command(self) -> bool:
+        """True if the function gets no further run, and the machine has yet to learn how it has ended."""
+        return self.has_returned or bool(self.final_error)
+
+    @property
     def is_suspect(self) -> bool:
         return self.lost_runs >= SUSPECT_RUNS
 
@@ -156,6 +163,11 @@ class FinalFailure(NamedTuple):
 
     task: TaskState
     call: bytes
+
+    @property
+    def error(self) -> str:
+        """The error that `on_failure` gets, which is the same each time."""
+        return self.task.final_error or self.task.error
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

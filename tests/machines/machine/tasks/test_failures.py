@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from mosaik import Machine, Rejected, TaskRun, TimeLimitExceeded, command, task
-from mosaik.errors import AdditionNotInForce, CodecError, MosaikError
+from mosaik.errors import AdditionNotInForce, CodecError, ConfigError, MosaikError
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.task_sequel import TaskEntry
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import (
@@ -21,9 +22,12 @@ from mosaik.machines.machine.tasks.commands import (
 )
 from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore
 from mosaik.testing import MachineHarness
+from tests.groups.runtime.machine.test_failures import problems_of
+from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office, tick
 from tests.machines.machine.tasks.test_lifecycle import Log
 from tests.planting import Change, edits, returns, skips
+from tests.waiting import until
 
 #: What `Bank.settle` raises, one per call.
 FAULTS: Final[list[Exception]] = []
@@ -40,8 +44,12 @@ async def pay(run: TaskRun, *, label: str) -> Any:
 
 class Bank(Office, tasks=[pay]):
     @command
-    def order(self, label: str) -> None:
-        pay.using(key=label).enqueue(label=label)
+    def order(self, label: str, key: str = "") -> None:
+        pay.using(key=key or label).enqueue(label=label)
+
+    @command
+    def revoke(self, key: str) -> None:
+        pay.cancel(key)
 
     @command
     def settle(self, text: str) -> None:
@@ -169,6 +177,51 @@ def task_stays_failed_if_on_failure_fails(log: Log) -> None:
     assert "OSError: x (on_failure then failed with KeyError" in log.tasks["a"].error
 
 
+def fail_with_on_failure(log: Log, label: str) -> str:
+    """Fail a running task and its `on_failure`, and return the task's id."""
+    id = log.tasks[label].id
+    FAULTS.append(KeyError("bug"))
+    log.fail(label, None)
+    return id
+
+
+def replaced_task_stays_if_on_failure_fails(log: Log) -> None:
+    log.append(Bank.order("old", key="k"))
+    log.start(pay=1)
+    log.append(Bank.order("new", key="k"))
+    fail_with_on_failure(log, "old")
+    phases = {label: it.phase for label, it in log.tasks.items()}
+    assert phases == {"new": Phase.READY, "old": Phase.FAILED}
+
+
+def failed_on_failure_outlives_its_key(log: Log) -> None:
+    log.append(Bank.order("old", key="k"))
+    log.start(pay=1)
+    id = fail_with_on_failure(log, "old")
+    for each in Bank.order("new", key="k"), RetryTasks([id]), Bank.revoke("k"):
+        log.append(each)
+    assert [*log.tasks] == ["old"]
+
+
+def repeated_on_failure_gets_the_first_error_after_lost_runs(log: Log) -> None:
+    log.append(Bank.order("a"))
+    log.start(pay=1)
+    log.append(RetryTasks([fail_with_on_failure(log, "a")]))
+    lose_runs(log, 3)
+    assert (log.tasks, log.machine.finished) == ({}, ["a: OSError: x"])
+
+
+def repeated_on_failure_is_applied_once(log: Log) -> None:
+    log.append(Bank.order("a"))
+    log.start(pay=1)
+    id = fail_with_on_failure(log, "a")
+    log.append(RetryTasks([id]))
+    log.start(pay=1)
+    for outcome in [FinishRun(id, 2)] * 2:
+        log.append(outcome)
+    assert (log.tasks, log.machine.finished) == ({}, ["a: OSError: x"])
+
+
 def each_task_that_is_lost_for_good_gets_its_on_failure(log: Log) -> None:
     for label in "ab":
         log.append(Bank.order(label))
@@ -197,7 +250,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
         lifecycle._give_up, "task.is_replaced and not task.has_returned", "task.is_replaced"
     ),
     kept_command_outlives_its_key_a_retry_and_a_leader: edits(
-        lifecycle._cancel_all, "task.has_returned", "False"
+        lifecycle._cancel_all, "task.owes_command", "False"
     ),
     command_that_waits_for_a_rollout_is_kept_for_the_next_leader: edits(
         lifecycle.keep_command, "task.has_returned", "True"
@@ -205,6 +258,16 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     kept_commands_beyond_the_limit_pause_their_function: skips(TaskStore.pause),
     on_failure_is_applied_once_and_ends_the_task: skips(lifecycle.finish),
     task_stays_failed_if_on_failure_fails: skips(TaskEntry.revert),
+    replaced_task_stays_if_on_failure_fails: edits(
+        lifecycle.keep_failure, "store.add(kept, call)", "pass"
+    ),
+    failed_on_failure_outlives_its_key: edits(
+        lifecycle._cancel_all, "task.owes_command", "task.has_returned"
+    ),
+    repeated_on_failure_gets_the_first_error_after_lost_runs: edits(
+        TaskEntry.sequel, "self._failure.error", "task.error"
+    ),
+    repeated_on_failure_is_applied_once: edits(FinishRun.apply, "task.final_error", "False"),
     each_task_that_is_lost_for_good_gets_its_on_failure: edits(
         AdoptTasks.apply, "return count", "pass"
     ),
@@ -279,6 +342,87 @@ def test_failed_command_of_a_periodic_task_is_kept_beyond_its_period() -> None:
     assert (bank.run_tasks(), bank.tasks.retry(state="failed"), bank.run_tasks()) == (1, 1, 1)
     assert bank.machine.finished == ["day 2", "day 1"]
     assert [each.delay for each in bank.tasks.list()] == [10]
+
+
+def note_failure(error: str) -> Any:
+    return Bank.settle(error)
+
+
+@task(every=10.0, attempts=1, on_failure=note_failure)
+async def audit(run: TaskRun) -> Any:
+    return SCRIPT.call(run, "audit")
+
+
+class AuditedBank(Bank, tasks=[audit]):
+    pass
+
+
+def fail_audit() -> MachineHarness[Any]:
+    def body(_: TaskRun) -> None:
+        raise OSError("x")
+
+    SCRIPT.bodies["audit"] = body
+    bank = MachineHarness(AuditedBank)
+    bank.advance(10)
+    FAULTS.append(KeyError("bug"))
+    with pytest.raises(KeyError):
+        bank.run_tasks()
+    return bank
+
+
+def test_retry_repeats_only_the_on_failure_of_a_periodic_task() -> None:
+    bank = fail_audit()
+    (upcoming,) = bank.tasks.list(state="scheduled")
+    FAULTS.append(ValueError("another bug"))
+    assert bank.tasks.retry(function="audit") == 1
+    with pytest.raises(ValueError, match="another bug"):
+        bank.run_tasks()
+    (failed,) = bank.tasks.list(state="failed")
+    assert failed.error == "OSError: x (on_failure then failed with ValueError: another bug)"
+    bank.restart()
+    assert (bank.tasks.retry(function="audit"), bank.run_tasks()) == (1, 1)
+    assert (SCRIPT.labels, bank.machine.finished) == (["audit"], ["OSError: x"])
+    assert bank.tasks.list() == [upcoming]
+
+
+def test_task_stays_failed_if_its_on_failure_was_removed_before_the_retry() -> None:
+    @task(name="audit", every=10.0)
+    async def plain_audit(run: TaskRun) -> None: ...
+
+    class PlainBank(Bank, tasks=[plain_audit]):
+        pass
+
+    bank = fail_audit()
+    bank.restart(PlainBank)
+    bank.tasks.retry(function="audit")
+    with pytest.raises(ConfigError, match="no longer has an on_failure"):
+        bank.run_tasks()
+    assert bank.tasks.cancel(state="failed") == 1
+
+
+def test_failed_on_failure_of_a_periodic_task_leaves_room_for_other_tasks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(lifecycle, "MAX_SCHEDULED_BYTES", 1000)
+    assert [it.state for it in fail_audit().tasks.list()] == ["paused", "failed"]
+
+
+async def test_status_shows_a_failed_on_failure_until_a_retry_has_applied_it(nodes: Nodes) -> None:
+    def body(_: TaskRun) -> None:
+        raise OSError("x")
+
+    (node,) = await nodes.form(Bank())
+    runner = runner_of(node.machine)
+    assert runner is not None
+    SCRIPT.bodies["a"] = body
+    FAULTS.append(KeyError("bug"))
+    await node.group.execute(Bank.order("a"))
+    await until(lambda: TaskStore(runner.rows).count_failed())
+    assert "task_failed" in await problems_of(node.group)
+    assert await node.group.tasks.retry(state="failed") == 1
+    await until(lambda: node.machine.finished)
+    assert (SCRIPT.labels, node.machine.finished) == (["a"], ["a: OSError: x"])
+    assert "task_failed" not in await problems_of(node.group)
 
 
 def start_tick(log: Log, period_ms: int = 1000) -> FinishRun:

@@ -192,7 +192,7 @@ class MachineLeader:
         activity.remember("command_failed", message, logging.WARNING)
         if isinstance(command, FireTimer):
             message += f", for the timer {command.key!r}, which will be tried again"
-        elif isinstance(command, FinishRun):
+        elif isinstance(command, FinishRun) and command.command:
             message += f", in the command that the task {command.id} returned"
         elif isinstance(command, TaskCommand):
             message += ", in the on_failure of a task"
