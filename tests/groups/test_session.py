@@ -137,11 +137,11 @@ def test_command_of_an_expired_session_does_not_follow_a_later_feed(
         node = cluster.followers[0]
         cluster.finish(add(cluster, node, 0))
         add(cluster, cluster.leader, 0)  # This ends the node's session before the node knows it.
-        overtaken = add(cluster, node, 1)
-        start(cluster, node, lambda group: group.feed(ADD(10)))
-        with pytest.raises(Offline):
-            cluster.finish(overtaken)
-        assert cluster.finish(add(cluster, node, 100)).result == 110
+        repeated = add(cluster, node, 1)
+        fed = start(cluster, node, lambda group: group.feed(ADD(10)))
+        assert cluster.finish(repeated).result == 1
+        assert cluster.finish(fed) > cluster.finish(repeated)
+        assert cluster.finish(add(cluster, node, 100)).result == 111
 
 
 @pytest.mark.slow

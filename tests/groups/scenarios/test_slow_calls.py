@@ -23,6 +23,7 @@ from mosaik import (
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import QueryOffline
 from mosaik.groups.clients.connection import ClientConnection
+from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.scheduler import QueryScheduler
 from mosaik.machines import Counter
@@ -314,26 +315,24 @@ async def test_slow_commands_keep_their_place_before_a_fed_one() -> None:
         assert outcomes[-1] < await fed
 
 
-async def test_slow_commands_of_a_member_that_feeds_do_not_fail(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_first_feed_that_crosses_a_deferral_fails_no_command() -> None:
     async with trio() as group:
         leader, other = group.groups[:2]
         must_defer = Fairness.must_defer
+        fed: list[Awaitable[int]] = []
 
         def feed_after_deferral(fairness: Fairness, session: int) -> bool:
             if is_deferred := must_defer(fairness, session):
-                asyncio.get_running_loop().call_soon(leader.feed, Meter.add())
+                asyncio.get_running_loop().call_soon(lambda: fed.append(leader.feed(Meter.add())))
             return is_deferred
 
-        monkeypatch.setattr(Fairness, "must_defer", feed_after_deferral)
-        await leader.feed(Meter.add())
         await other.execute(Meter.add())
-        crunches = [leader.execute(Meter.crunch("")) for _ in range(8)]
-        outcomes = await asyncio.gather(
-            *crunches, other.execute(Meter.add()), return_exceptions=True
-        )
-        assert [each for each in outcomes if isinstance(each, Exception)] == []
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Fairness, "must_defer", feed_after_deferral)
+            crunches = [leader.execute(Meter.crunch("")) for _ in range(8)]
+            *indices, _ = await asyncio.gather(*crunches, other.execute(Meter.add()))
+        assert max(indices) < min(await asyncio.gather(*fed))
+        assert await other.query(Meter.value()) == 10 + len(fed)
 
 
 @pytest.mark.parametrize("is_batch", [False, True])
@@ -388,8 +387,8 @@ BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
         test_query_does_not_take_its_turn_on_a_state_that_is_being_restored,
     ),
     "a fed command overtakes": (
-        returns(Fairness._may_be_fed, False),
-        test_slow_commands_keep_their_place_before_a_fed_one,
+        edits(Requests.submit_whole, ' and not self._sessions[""].executions', ""),
+        test_first_feed_that_crosses_a_deferral_fails_no_command,
     ),
     "no command is deferred": (
         returns(Fairness.must_defer, False),

@@ -83,7 +83,7 @@ def test_command_of_feed_does_not_overtake_a_held_one() -> None:
         calls.append(target.execute(Shop.note(2)))
         await target.feed(Shop.note(3))
         await asyncio.gather(*calls, return_exceptions=True)
-        assert await target.query(Shop.all()) in ([3], [2, 3])
+        assert await target.query(Shop.all()) == [2, 3]
 
     with without_last_member() as group:
         run(group, "follower", work)

@@ -243,10 +243,11 @@ def resolve_each(request: Request, outcomes: Outcomes) -> None:
             pending.set_result(applied)
 
 
-def resolve_whole(*, many: bool) -> Callable[[Request, Outcomes], None]:
+def resolve_whole(*, many: bool, feed: bool) -> Callable[[Request, Outcomes], None]:
     """Return a function that resolves a request's one future, with a range of indices if ``many``.
 
-    The future completes with the last command, or with the first one that fails.
+    The future completes with the last command, or with the first one that fails. That of a ``feed`` gets no
+    results of the state machine.
     """
     results: list[Any] = []
 
@@ -260,7 +261,7 @@ def resolve_whole(*, many: bool) -> Callable[[Request, Outcomes], None]:
             return
         if outcomes.error is not None:
             pending.set_exception(outcomes.error(request.commands))
-        elif request.is_feed:
+        elif feed:
             pending.set_result(IndexRange(request.first, last) if many else Index(last))
         else:
             resolve_batch(pending, request.first, last, results)

@@ -18,6 +18,9 @@ session.
 Each attempt of a *deferred* command is logged, and may be repeated for as long as a member restarts. So only
 that command is repeated. Those behind it are *held* outside the queue until a command has an outcome.
 The leader may soon defer the next one, so they then go in rounds, each twice as large as the one before.
+
+A command of ``feed`` normally has no session. It would overtake an execution that must be repeated, so it
+becomes an execution itself while any is unfinished.
 """
 
 import asyncio
@@ -60,8 +63,6 @@ class _Execution:
     sequence = 0
     is_in_doubt = False
     has_had_grace = False
-    #: A command of ``feed`` has been queued behind it.
-    is_followed = False
 
     def __init__(self, request: Request, key: bytes, timeout: float, now: float) -> None:
         self.request = request
@@ -120,10 +121,10 @@ class OwnSession:
         else:
             self._attempt(execution)
 
-    def release(self) -> None:
-        """Let the next `retry` queue the held commands too."""
+    def _end_rounds(self) -> None:
+        """Forget a deferral. No execution may be left."""
         if self._window:
-            self._window, self.has_failed = 0, bool(self.executions)
+            self._window, self.has_failed = 0, False
             self.held = self.held_size = 0
             self._wake()
 
@@ -131,13 +132,6 @@ class OwnSession:
         request.is_open = False
         self.held += len(request.payloads) - request.settled
         self.held_size += request.size
-
-    def on_feed(self) -> None:
-        """Note that a command without a session is queued next. The table cannot keep it in order."""
-        for execution in reversed(self.executions):
-            if execution.is_followed:
-                break
-            execution.is_followed = True
 
     def advance(self, now: float, hold_reason: str) -> None:
         """Give up on the executions whose deadline has passed. There must be an execution."""
@@ -183,7 +177,7 @@ class OwnSession:
             execution = self.executions.popleft()
             self._withdraw(execution)
             execution.request.fail(error)
-        self.release()
+        self._end_rounds()
 
     def _attempt(self, execution: _Execution, limit: int = maxsize) -> None:
         """Queue an execution's unfinished commands: at most ``limit``, unless it has never been sent."""
@@ -278,13 +272,14 @@ class OwnSession:
         elif outcome is Skipped.NO_COMMAND:
             reason = "its idempotency key had just expired"
         self._on_failure(skipped, reason, is_unknown=False)
-        if has_ended:
-            self._forget_id()
+        if not has_ended:
+            return
+        self._forget_id()
         for execution in list(self.executions):
-            if has_ended:  # The table also refuses the attempts that are behind this one.
-                self._withdraw(execution, may_apply=False)
-                execution.sequence = 0
-            if execution.is_followed or (has_ended and execution.is_in_doubt):
+            # The table also refuses the attempts that are behind this one.
+            self._withdraw(execution, may_apply=False)
+            execution.sequence = 0
+            if execution.is_in_doubt:
                 self._give_up(execution, reason)
 
     def _forget_id(self) -> None:
@@ -320,7 +315,7 @@ class OwnSession:
         if not self._window:
             return
         if not executions:
-            self.release()
+            self._end_rounds()
         elif (first := executions[0]).attempt is None or first.request.settled >= first.attempt_end:
             self.has_failed = True  # The round is over, so `retry` starts the next.
             self._wake()

@@ -70,7 +70,7 @@ class PipelineHarness:
         payloads = [name.encode() for name in names]
         many = many or len(names) > 1
         is_whole = many or feed
-        report = resolve_whole(many=many) if is_whole else resolve_each
+        report = resolve_whole(many=many, feed=feed) if is_whole else resolve_each
         self.enqueue(
             Request(list(names), payloads, [pending], report, is_whole=is_whole, is_feed=feed)
         )

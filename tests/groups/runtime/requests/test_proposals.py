@@ -349,7 +349,7 @@ def submit_long(
             commands,
             payloads,
             [pending],
-            resolve_whole(many=True),
+            resolve_whole(many=True, feed=False),
             is_whole=True,
             validate=validate,
             validated=VALIDATED_PER_TURN,

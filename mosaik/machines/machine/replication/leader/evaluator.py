@@ -123,9 +123,7 @@ class Evaluator:
         self._applier = applier
         self._spawn = spawn
         slow: dict[Hashable, None] = {}
-        self._fairness = Fairness(
-            lambda: (it for batch in self._queue for it in batch.payloads), runner.commands.read
-        )
+        self._fairness = Fairness(lambda: (it for batch in self._queue for it in batch.payloads))
         self._new_tip = partial(
             Tip, runner, applier, slow, on_failed, defer, traces or TraceTable(), self._fairness
         )

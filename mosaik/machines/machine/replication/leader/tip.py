@@ -201,8 +201,6 @@ class Tip(Executor):
             return _without_changes(CommandStatus.FAILED, self._sessions.codec.encode(failure))
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             return _without_changes(CommandStatus.TOO_NEW, str(refusal).encode())
-        if number is None and not isinstance(command, InternalCommand):
-            self._fairness.has_seen_feed = True
         identity = self._identity(command, number)
         if identity in self._slow:
             self._budget.exhaust()
