@@ -71,7 +71,8 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (200, resource.getrlimit(resource.RLI
 for number in (signal.SIGHUP, signal.SIGINT, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)
 sockets = {"LISTEN_FDS": "1", "LISTEN_FDNAMES": "web", "LISTEN_PID": str(os.getpid())}
-os.execve(sys.argv[3], sys.argv[3:], {"PATH": os.environ["PATH"], "ODD": "a=b c", **sockets})
+paths = {name: os.environ[name] for name in os.environ if name.endswith("PATH")}
+os.execve(sys.argv[3], sys.argv[3:], {"ODD": "a=b c", **paths, **sockets})
 """
 #: Starts its arguments with the terminal on standard input, and with the default for each signal.
 LOGIN = """
@@ -303,12 +304,8 @@ def test_command_gets_the_environment_with_one_more_variable(service: Service) -
     environ = dict(line.split("=", 1) for line in service.read("environ").splitlines())
     of_shell = {"PWD", "OLDPWD", "SHLVL", "_"}
     of_python = set[str]() if sys.platform == "linux" else {"LC_CTYPE", "__CF_USER_TEXT_ENCODING"}
-    added = (
-        environ.keys()
-        - of_shell
-        - of_python
-        - {"PATH", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"}
-    )
+    of_init = {name for name in environ if name.endswith("PATH") or name.startswith("LISTEN_")}
+    added = environ.keys() - of_shell - of_python - of_init
     assert added == ({"ODD"} if service.is_alone else {"ODD", "MOSAIK_PARENT_NODE"})
     assert environ["ODD"] == "a=b c"
 
