@@ -17,7 +17,7 @@ from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
 
 _key_file = click.argument("path", type=click.Path(dir_okay=False, path_type=Path))
-_DISTRIBUTE = "copy it to every member, and send each node SIGHUP"
+_DISTRIBUTE = "copy it to every member, and run `mosaik reload` on each"
 
 
 @click.group()

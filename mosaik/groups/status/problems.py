@@ -39,7 +39,7 @@ from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 _RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
 _RENEW_TICKET: Final = (
-    "Write a new ticket to that node's ticket_file and send SIGHUP, or call add_ticket()."
+    "Write a new ticket to that node's ticket_file and run `mosaik reload`, or call add_ticket()."
 )
 _RENEW_CREDENTIAL: Final = "Give the client a new one from `mosaik key issue`."
 _RENEW_CERTIFICATE: Final = "Replace the files. The node loads them within seconds."
@@ -268,7 +268,7 @@ BACKGROUND_PROBLEMS: Final = {
     "code_changed": (
         "warning",
         "The files on disk differ from the code that {member} runs.",
-        "Send its `mosaik node` SIGHUP to deploy them. If that was refused, its log says why.",
+        "Run `mosaik reload` on its host. That deploys them, or says why they are refused.",
     ),
 }
 

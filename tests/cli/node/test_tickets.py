@@ -42,8 +42,8 @@ class Settings:
         builder = JwtTicketBuilder(key).expires_in(timedelta(seconds=seconds))
         self.ticket.write_bytes(builder.build(self.node.peer).data)
 
-    def renew(self) -> None:
-        self.tickets.reload(self.node.discovery, lambda: self.group)
+    def renew(self) -> list[str]:
+        return self.tickets.reload(self.node.discovery, lambda: self.group)
 
     @property
     def current_ticket(self) -> bytes:
@@ -84,9 +84,10 @@ async def test_reload_keeps_keys_when_new_ones_are_unreadable(
     settings: Settings, keys: tuple[str, ...], caplog: pytest.LogCaptureFixture
 ) -> None:
     settings.trust(*keys)
-    settings.renew()
+    (problem,) = settings.renew()
     assert settings.is_valid()
-    assert "keeping the previous issuer keys" in caplog.text
+    assert "keeping the previous issuer keys" in problem
+    assert problem in caplog.text
 
 
 @pytest.mark.parametrize("what", ["nothing", "nonsense", "expired", "wrong issuer"])
@@ -106,9 +107,10 @@ async def test_reload_keeps_valid_ticket_when_new_one_is_invalid(
         settings.issue(Es256SigningKey.random())
     else:
         settings.ticket.write_bytes(b"" if what == "nothing" else b"a.b.c")
-    settings.renew()
+    (problem,) = settings.renew()
     assert settings.current_ticket == before
-    assert "keeps its old ticket" in caplog.text
+    assert "keeps its old ticket" in problem
+    assert problem in caplog.text
 
 
 def test_key_file_with_two_keys_is_refused(tmp_path: Path) -> None:
