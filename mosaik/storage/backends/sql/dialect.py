@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from mosaik.errors import StorageUnavailable
 from mosaik.storage.url import Seconds, StorageURL
 
 if TYPE_CHECKING:
@@ -119,6 +120,19 @@ class Dialect(Protocol):
     def is_full(self, error: BaseException) -> bool:
         """Return whether a driver error means that the server's disk is full."""
         ...
+
+
+def read_only_by_default(setting: str, remedy: str, url: str) -> StorageUnavailable:
+    """Return the error for a server whose transactions are read-only by default.
+
+    A session could override that. But it is how an administrator freezes a database, as before a move.
+    """
+    return StorageUnavailable(
+        f"the server makes transactions read-only with {setting}. If this database should take "
+        f"writes, run {remedy}",
+        url=url,
+        is_transient=True,
+    )
 
 
 @contextmanager

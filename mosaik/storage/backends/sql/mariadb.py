@@ -1,6 +1,9 @@
 """The backend for MariaDB and MySQL, through PyMySQL.
 
 The server says which of the two it is. The URL does not, since ``mysql://`` often leads to MariaDB.
+
+A session starts with the server's defaults, which may have been chosen for other applications. `_configure`
+replaces each one that can change a statement's result or make it fail. That needs no privilege.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from mosaik.storage.backends.sql.dialect import (
     ServerSettings,
     connect_through,
     create_engine,
+    read_only_by_default,
 )
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.engine import SEGMENT_SIZE
@@ -41,6 +45,27 @@ _REPORTED: Final = (
     "sync_binlog",
     "log_bin",
     "max_allowed_packet",
+)
+_UNLIMITED: Final = 2**64 - 1
+#: Each kind of server runs only its own comment. Messages must be in English, because some are parsed.
+_SET_SESSION: Final = f"""
+    SET SESSION sql_mode = 'STRICT_ALL_TABLES', lc_messages = 'en_US', default_storage_engine = InnoDB,
+    autocommit = ON, completion_type = NO_CHAIN, unique_checks = ON, sql_safe_updates = OFF,
+    sql_select_limit = {_UNLIMITED}, sql_big_selects = ON,
+    wait_timeout = %(idle)s, net_read_timeout = %(idle)s, net_write_timeout = %(idle)s,
+    lock_wait_timeout = %(lock)s, innodb_lock_wait_timeout = %(lock)s
+    /*M! , max_statement_time = 0, max_session_mem_used = {_UNLIMITED // 2},
+    tmp_disk_table_size = {_UNLIMITED}, idle_transaction_timeout = 0,
+    idle_readonly_transaction_timeout = 0, idle_write_transaction_timeout = 0 */
+    /*!80000 , max_execution_time = 0 */"""
+_READ_ONLY: Final = ("transaction_read_only", "tx_read_only")
+#: What `_configure` reads back. Not every version has every variable.
+_INSPECTED: Final = (
+    *_READ_ONLY,
+    "log_bin",
+    "binlog_format",
+    "innodb_snapshot_isolation",
+    "enforce_storage_engine",
 )
 #: A table of mosaik whose storage engine could apply part of a transaction, or an empty string.
 _UNSAFE_TABLE: Final = """(
@@ -110,6 +135,9 @@ class MariaDBDialect:
 
     is_pooled = False
 
+    def __init__(self) -> None:
+        self._isolation = ""
+
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
         del store
         if "," in url.host:
@@ -121,11 +149,7 @@ class MariaDBDialect:
         def connect() -> object:
             driver = _connect(url, options)
             try:
-                driver.query(
-                    "SET SESSION sql_mode = 'STRICT_ALL_TABLES', completion_type = NO_CHAIN, "
-                    f"default_storage_engine = InnoDB, wait_timeout = {options.session_timeout}, "
-                    f"innodb_lock_wait_timeout = {max(1, round(options.timeout))}"
-                )
+                self._isolation = _configure(driver, options, url.text())
             except BaseException:  # close the connection on any failure
                 driver.close()
                 raise
@@ -144,8 +168,7 @@ class MariaDBDialect:
             raise ConfigError(
                 f"{url} leads to MySQL {'.'.join(map(str, version))}; use MySQL 8.4 or newer, or MariaDB"
             )
-        # At higher levels a DELETE takes gap locks, which can block another store's INSERT.
-        connection.exec_driver_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        connection.exec_driver_sql(f"SET SESSION TRANSACTION ISOLATION LEVEL {self._isolation}")
         return str(connection.execute(select(func.database())).scalar())
 
     def check_session(self, connection: Connection, url: str) -> None:
@@ -273,6 +296,31 @@ def _connect(url: StorageURL, options: MariaDBOptions) -> Any:
             "ssl_key_password",
             url=url.text(),
         ) from error
+
+
+def _configure(driver: Any, options: MariaDBOptions, url: str) -> str:
+    """Set the session's variables, refuse those that cannot work, and return the isolation level to use."""
+    with driver.cursor() as cursor:
+        timeouts = {"idle": options.session_timeout, "lock": max(1, round(options.timeout))}
+        cursor.execute(_SET_SESSION, timeouts)
+        cursor.execute("SHOW VARIABLES WHERE variable_name IN %s", [_INSPECTED])
+        found: dict[str, str] = dict(cursor.fetchall())
+        for name in _READ_ONLY:
+            if found.get(name) == "ON":
+                raise read_only_by_default(name, f"SET GLOBAL {name} = OFF", url)
+        if (engine := found.get("enforce_storage_engine") or "InnoDB") != "InnoDB":
+            raise StorageUnavailable(
+                f"the server creates every table with {engine}, but a store needs InnoDB; run SET GLOBAL "
+                "enforce_storage_engine = NULL and remove it from the server's configuration",
+                url=url,
+            )
+        if found["log_bin"] == "OFF" or found.get("binlog_format") != "STATEMENT":
+            # At higher levels a DELETE takes gap locks, which can block another store's INSERT.
+            return "READ COMMITTED"
+        # InnoDB logs statements only with those locks, and only an administrator may choose the format.
+        if "innodb_snapshot_isolation" in found:
+            cursor.execute("SET SESSION innodb_snapshot_isolation = OFF")
+        return "REPEATABLE READ"
 
 
 def _tls_arguments(options: MariaDBOptions) -> dict[str, object]:

@@ -22,6 +22,7 @@ from mosaik.storage.backends.sql.dialect import (
     ServerSettings,
     connect_through,
     create_engine,
+    read_only_by_default,
 )
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.server_url import EngineURL, hosts_of
@@ -39,6 +40,11 @@ _VERIFIED: Final = ("search_path", "synchronous_commit", "default_transaction_is
 #: Values of synchronous_commit that flush a commit locally. They differ only in how they wait for
 #: standbys.
 _FLUSHED: Final = {"on", "local", "remote_write", "remote_apply"}
+#: A table of the store that the server empties after a crash, or an empty string.
+_UNLOGGED_TABLE: Final = """(
+    SELECT coalesce(min(relname::text), '') FROM pg_class
+    WHERE starts_with(relname, 'mosaik_') AND relkind = 'r' AND relpersistence = 'u'
+    AND pg_table_is_visible(oid))"""
 #: The SQLSTATE disk_full. Other errors of its class, such as out_of_memory, do not mean a full
 #: disk.
 _DISK_FULL: Final = "53100"
@@ -139,6 +145,9 @@ class PostgresDialect:
             "synchronous_commit": "on",
             "default_transaction_isolation": "read committed",
             "statement_timeout": milliseconds,
+            "lock_timeout": 0,
+            "exit_on_error": "off",  # An append learns from an error that it replaces a segment.
+            "default_table_access_method": "heap",
             "idle_in_transaction_session_timeout": milliseconds,
             # These bound how long the server keeps the lock after this machine has disappeared.
             "tcp_keepalives_idle": 10,
@@ -149,6 +158,7 @@ class PostgresDialect:
             # A plan that was prepared while the table was small would go on scanning it for the
             # witness. The penalty for a scan that cannot be avoided must not start the compiler.
             "enable_seqscan": "off",
+            "enable_indexscan": "on",
             "jit": "off",
         }
         if options.schema:
@@ -177,13 +187,11 @@ class PostgresDialect:
     def prepare_session(self, connection: Connection, url: str) -> str:
         from sqlalchemy import func, select, text
 
-        # The setting exists only since PostgreSQL 14.
+        # These exist only since PostgreSQL 14 and 17.
+        newer = {"idle_session_timeout": f"{self._session_timeout}s", "transaction_timeout": "0"}
         connection.execute(
-            text(
-                "SELECT set_config(name, :timeout, false) FROM pg_settings "
-                "WHERE name = 'idle_session_timeout'"
-            ),
-            {"timeout": f"{self._session_timeout}s"},
+            text("SELECT set_config(name, :value, false) FROM pg_settings WHERE name = :name"),
+            [{"name": name, "value": value} for name, value in newer.items()],
         )
         where = select(func.current_database(), func.current_schema()).with_for_update()
         database, schema = connection.execute(where).one()
@@ -249,10 +257,18 @@ class PostgresDialect:
 
     def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
         del connection
-        return {name: f"current_setting('{name}')" for name in (*_REPORTED, "server_version")}
+        expressions = {
+            name: f"current_setting('{name}')" for name in (*_REPORTED, "server_version")
+        }
+        return {**expressions, "unsafe_table": _UNLOGGED_TABLE}
 
     def settings(self, found: Mapping[str, str], url: str) -> ServerSettings:
-        del url
+        if table := found["unsafe_table"]:
+            raise StorageUnavailable(
+                f"the table {table} is unlogged, so a crash of the server empties it; "
+                f"run ALTER TABLE {table} SET LOGGED",
+                url=url,
+            )
         values = {name: found[name] for name in _REPORTED}
         flushed = values["synchronous_commit"] in _FLUSHED
         return ServerSettings(
@@ -370,6 +386,10 @@ def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], 
                 "between must use session pooling and keep the session's settings",
                 url=url,
             )
+    name = "default_transaction_read_only"
+    if driver.execute("SELECT current_setting(%s) FOR UPDATE", (name,)).fetchall() == [("on",)]:
+        remedy = f"SET {name} = off, and then ALTER ROLE CURRENT_USER SET {name} = off"
+        raise read_only_by_default(name, remedy, url)
 
 
 def _limit_waits(driver: Any, seconds: float) -> None:

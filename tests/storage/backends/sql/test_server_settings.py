@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ConfigError, StoragePoisoned, StorageUnavailable
+from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Capability, open_storage
 from mosaik.storage.backends.sql import mariadb
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
@@ -36,7 +37,7 @@ from tests.storage.backends.sql.servers import (
 #: Server-wide settings that would break a store unless its session overrides them.
 HOSTILE: Mapping[str, list[str]] = {
     "postgres": ["idle_session_timeout=1h", "default_transaction_isolation=serializable"],
-    "mariadb": ["default-storage-engine=Aria"],
+    "mariadb": ["default-storage-engine=Aria", "log-bin=binlog", "sync-binlog=1"],
     "mysql": ["default-storage-engine=MyISAM"],
 }
 
@@ -85,6 +86,101 @@ def test_session_overrides_harmful_server_settings(stores: ServerUnderTest, tmp_
         )
         assert engines == [("InnoDB",)]
     store.close()
+
+
+_BOTH = [
+    "sql_safe_updates = ON",
+    "sql_select_limit = 1",
+    "max_join_size = 1",
+    "unique_checks = OFF",
+]
+#: Defaults for new sessions that an administrator may have chosen for other applications.
+DEFAULTS: Mapping[str, list[str]] = {
+    "postgres": ["exit_on_error = on", "lock_timeout = 1", "bytea_output = escape"],
+    "mariadb": [
+        *_BOTH,
+        "binlog_format = STATEMENT",
+        "tmp_disk_table_size = 1024",
+        "max_statement_time = 0.001",
+        "init_connect = 'SET autocommit = OFF'",
+    ],
+    "mysql": [*_BOTH, "binlog_format = STATEMENT", "max_execution_time = 1"],
+}
+
+
+@contextmanager
+def with_defaults(stores: ServerUnderTest, settings: Sequence[str]) -> Generator[None]:
+    """Change what new sessions start with, from one session that is older."""
+    is_postgres = stores.kind.name == "postgres"
+    command = "ALTER DATABASE postgres SET" if is_postgres else "SET GLOBAL"
+    with stores._outer.connect() as administrator:
+        try:
+            for each in settings:
+                administrator.exec_driver_sql(f"{command} {each}")
+            yield
+        finally:
+            for each in settings:
+                administrator.exec_driver_sql(f"{command} {each.split()[0]} = DEFAULT")
+
+
+@pytest.mark.slow
+def test_store_works_under_defaults_of_other_applications(stores: ServerUnderTest) -> None:
+    url = stores.base
+    if stores.kind.name != "postgres":  # An administrator could set more, and skips init_connect.
+        stores.execute("CREATE USER app@localhost")
+        stores.execute(f"GRANT ALL ON {stores.space}.* TO app@localhost")
+        url = url.replace("root@", "app@")
+    with with_defaults(stores, DEFAULTS[stores.kind.name]):
+        with open_storage(url, peer=PEER) as store:
+            log = store.log(identity(peer=PEER))
+            for _ in range(30):
+                log.append(entries(2, log.last_id, size=50_000))
+            log.write(WriteBatch(truncate_from=58, prune_to=5))
+            expected = [each.sealed for each in log.get_range(6, 57)]
+        with open_storage(url, peer=PEER) as store:
+            found = store.log(identity(peer=PEER)).get_range(6, 99)
+            assert [each.sealed for each in found] == expected
+            assert len(found) == 52
+            if stores.kind.name == "postgres":
+                assert query(store, "SHOW exit_on_error") == "off"
+                assert query(store, "SHOW lock_timeout") == "0"
+
+
+@pytest.mark.slow
+def test_open_names_the_setting_that_makes_transactions_read_only(stores: ServerUnderTest) -> None:
+    names = {"postgres": "default_transaction_read_only", "mariadb": "tx_read_only"}
+    name = names.get(stores.kind.name, "transaction_read_only")
+    with (
+        with_defaults(stores, [f"{name} = ON"]),
+        pytest.raises(StorageUnavailable, match=r"run SET .*_read_only = (?i:off)") as caught,
+    ):
+        open_storage(stores.base, peer=PEER)
+    assert caught.value.is_transient
+
+
+@pytest.mark.slow
+def test_open_names_the_setting_that_enforces_another_engine(
+    own: PrivateServer, stores: ServerUnderTest
+) -> None:
+    require_kind(own, "mariadb")
+    with (
+        with_defaults(stores, ["enforce_storage_engine = Aria"]),
+        pytest.raises(StorageUnavailable, match="SET GLOBAL enforce_storage_engine = NULL"),
+    ):
+        open_storage(stores.base, peer=PEER)
+    stores.execute("SET GLOBAL enforce_storage_engine = NULL")
+    open_storage(stores.base, peer=PEER).close()
+
+
+@pytest.mark.slow
+def test_open_refuses_unlogged_table(own: PrivateServer, stores: ServerUnderTest) -> None:
+    require_kind(own, "postgres")
+    open_storage(stores.base, peer=PEER).close()
+    stores.execute("ALTER TABLE mosaik_rows SET UNLOGGED")
+    with pytest.raises(StorageUnavailable, match="ALTER TABLE mosaik_rows SET LOGGED"):
+        open_storage(stores.base, peer=PEER)
+    stores.execute("ALTER TABLE mosaik_rows SET LOGGED")
+    open_storage(stores.base, peer=PEER).close()
 
 
 @pytest.mark.slow
