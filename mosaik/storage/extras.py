@@ -5,8 +5,10 @@ The extra ``all`` has a marker on each driver that does not exist for every Pyth
 
 import re
 import sys
-from importlib.metadata import Distribution, PackageNotFoundError, distribution
+from importlib.metadata import Distribution
 from typing import Final
+
+from mosaik._util.entry_points import own_distribution
 
 _PYTHON_BOUND: Final = re.compile(r"""python_version\s*<\s*['"](\d+)\.(\d+)['"]""")
 _EXTRA: Final = re.compile(r"""extra\s*==\s*['"]([\w-]+)['"]""")
@@ -16,9 +18,7 @@ _BUILT_IN: Final = "mosaik.storage.backends."
 def driver_remedy(scheme: str, install: str) -> str:
     """Return the end of the error for a backend whose driver the command ``install`` adds."""
     advice = f"; to add it: {install}" if install else ""
-    try:
-        package = distribution("mosaik-raft")
-    except PackageNotFoundError:
+    if (package := own_distribution()) is None:
         return advice
     python = sys.version_info[:2]
     unavailable = _unavailable_extras(package, python)

@@ -2,7 +2,8 @@
 
 Every backend is an entry point, including the built-in ones. Only the entry point that a URL names
 is loaded. If two distributions register the same scheme, that is an error: installing a package
-must not silently move a log to another backend.
+must not silently move a log to another backend. The built-in ones come from the metadata of the running
+release, whatever other releases have left on the path.
 """
 
 import os
@@ -13,11 +14,11 @@ from functools import cache
 from importlib.metadata import EntryPoint, MetadataPathFinder, entry_points
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from mosaik._util.entry_points import load_entry_point
+from mosaik._util.entry_points import is_own, is_stale, load_entry_point, own_distribution
 from mosaik._util.validation import nearest
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
@@ -36,6 +37,8 @@ from mosaik.storage.server_url import SERVERS, normalize
 from mosaik.storage.store.deletion import Deletion
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
+
+_REINSTALL: Final = ". The package metadata is of another release; install mosaik-raft again"
 
 
 class Backend(msgspec.Struct, frozen=True, kw_only=True):
@@ -252,7 +255,10 @@ def _find(scheme: str) -> EntryPoint:
 
 def _registered(scheme: str | None = None) -> Sequence[EntryPoint]:
     try:
-        result = entry_points(group=ENTRY_POINTS)
+        result = [*entry_points(group=ENTRY_POINTS)]
+        if (own := own_distribution()) is not None:
+            others = [point for point in result if not is_own(point)]
+            result = [*own.entry_points.select(group=ENTRY_POINTS), *others]
     except OSError as error:
         raise StorageUnavailable(f"the installed backends cannot be listed: {error}") from error
     return [point for point in result if scheme in (None, point.name)]
@@ -266,9 +272,10 @@ def _load(point: EntryPoint) -> Plugin[Any]:
         if isinstance(plugin, type):
             plugin = plugin_of_class(point.name, plugin)
     except Exception as error:  # A third-party module may raise anything.
+        remedy = _REINSTALL if is_stale(point) else ""
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
-            f"{error}"
+            f"{error}{remedy}"
         ) from error
     if not isinstance(plugin, Plugin):
         raise StorageUnavailable(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -187,3 +188,36 @@ def test_describe_reports_url_and_capabilities(opened: OpenBackend, backend: str
     described = opened().describe()
     assert described.url.startswith(backend)
     assert (Capability.KILL_SAFE in described.capabilities) == (backend != "memory")
+
+
+def leave_metadata(site: Path, name: str, *, is_complete: bool = True) -> None:
+    """Write what an upgrade may leave of an old release, whose backends were in other modules."""
+    info = site / f"{name}-0.9.0.dist-info"
+    info.mkdir(parents=True)
+    if is_complete:
+        (info / "METADATA").write_text("Metadata-Version: 2.1\nName: mosaik-raft\nVersion: 0.9.0\n")
+    (info / "entry_points.txt").write_text(
+        "[mosaik.storage]\nsqlite = mosaik.storage.moved:sqlite\ngone = mosaik.storage.moved:gone\n"
+    )
+
+
+@pytest.mark.parametrize("name", ["~osaik_raft", "mosaik_raft"])
+@pytest.mark.parametrize("is_complete", [True, False])
+def test_metadata_of_another_release_leaves_built_in_backends_working(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, is_complete: bool
+) -> None:
+    before = list_backends()
+    leave_metadata(tmp_path / "site", name, is_complete=is_complete)
+    monkeypatch.setattr(sys, "path", [str(tmp_path / "site"), *sys.path])
+    assert list_backends() == before
+    open_storage("sqlite", peer=PEER, data_dir=tmp_path / "node").close()
+
+
+def test_error_advises_reinstalling_if_all_metadata_is_of_another_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leave_metadata(tmp_path, "mosaik_raft")
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "path", [str(tmp_path)])
+        with pytest.raises(StorageUnavailable, match="another release; install mosaik-raft again"):
+            open_storage("sqlite", peer=PEER, data_dir=tmp_path / "node")
