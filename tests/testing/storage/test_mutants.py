@@ -58,8 +58,13 @@ CAUGHT_BY = {
     "forgets-vote": ("KILL-01", "expected step 2, observed the state of step 1"),
     "half-commits": ("POWER-03", "was acknowledged, but observed a state that matches no step: a:"),
     "holds-back": ("READ-01", "entries acknowledged in batches of 7, a read saw 4"),
+    "ignores-short-writes": ("ERR-12", "after a short write: expected step 9, observed"),
     "keeps-no-mark": ("CORR-01", "but observed the state of step 0"),
     "keeps-tails": ("LOG-13", "the log's record knows no such term there"),
+    "keeps-torn-writes": (
+        "ERR-12",
+        "StorageFull and an acknowledged retry: expected step 9, observed the state of step 8",
+    ),
     "marks-ends": ("CORR-06", "step 33 was acknowledged, but observed the state of step 32"),
     "mixes-groups": ("KILL-01", "expected step 2, observed a state that matches no step: a:"),
     "opens-slowly": ("KILL-02", "killed while opening the store: expected step 24"),

@@ -9,6 +9,9 @@ Instead, a worker installs a seccomp filter before it opens the store, and its t
 inherit that. The kernel then holds each call of one name until a thread of the kit has decided it.
 That thread has a single count, in which only the store's files take part. strace sees an ordinary
 call that fails.
+
+A real disk fills up in the middle of a write: that call returns a short count, and the next one fails.
+`SHORT_WRITE` does the same. It lowers the worker's file size limit while the first call is held.
 """
 
 import errno
@@ -27,13 +30,17 @@ from mosaik.testing.storage.worker import seccomp
 from mosaik.testing.storage.worker.client import WorkerProcess
 
 KILL: Final = "SIGKILL"
+SHORT_WRITE: Final = "ENOSPC after a short write"
+#: The bytes by which a short write may grow its file.
+_ROOM: Final = 16
 _WITHOUT_DESCRIPTOR: Final = ("msync", "sync")
 
 
 class Fault:
     """A fault for one worker, in its call `number` of this `name`, counted from 1.
 
-    ``effect`` is the name of an errno, or `KILL`. ``hit`` describes the call once it has been made.
+    ``effect`` is the name of an errno, `KILL` or `SHORT_WRITE`. ``hit`` describes the call once it has
+    been made.
     """
 
     def __init__(self, name: str, number: int, effect: str) -> None:
@@ -42,10 +49,14 @@ class Fault:
         self._effect = effect
         self._directory: Path | None = None
         self._lock = Lock()
+        self._worker: WorkerProcess | None = None
+        #: The file of a short write, until the next call.
+        self._full_file: str | None = None
         self.hit = ""
 
     def attach(self, worker: WorkerProcess) -> None:
         """Prepare a worker that has not opened its store yet."""
+        self._worker = worker
         listener = worker.intercept(self._name)
         Thread(target=self._serve, args=[listener], name="mosaik fault", daemon=True).start()
 
@@ -58,6 +69,8 @@ class Fault:
         finally:
             with self._lock:  # The worker may reply before `hit` is set.
                 self._directory = None
+                if self._full_file is not None:
+                    self._set_full_file(None)
 
     def _serve(self, listener: int) -> None:
         poller = select.poll()
@@ -77,18 +90,37 @@ class Fault:
         if path is None:
             seccomp.respond(listener, call)
             return
+        if self._full_file is not None:
+            error = errno.ENOSPC if path == self._full_file else 0
+            self._set_full_file(None)
+            seccomp.respond(listener, call, error)
+            return
         if self._remaining > 1:
             seccomp.respond(listener, call)
             self._remaining -= 1
             return
         if self._effect == KILL:
             send_signal(call.thread, Signals.SIGKILL)
+        elif self._effect == SHORT_WRITE:
+            self._set_full_file(path)
+            seccomp.respond(listener, call)
         else:
             seccomp.respond(listener, call, getattr(errno, self._effect))
         self.hit = f"{self._name}({Path(path).name})"
 
+    def _set_full_file(self, path: str | None) -> None:
+        """Let this file grow by only a few bytes, or lift the limit."""
+        assert self._worker is not None
+        limit = None
+        if path is not None:
+            with suppress(FileNotFoundError):  # A temporary file may have no name.
+                limit = Path(path).stat().st_size + _ROOM
+        self._full_file = path
+        with suppress(ProcessLookupError):  # The rule reports a worker that has died.
+            self._worker.limit_file_size(limit)
+
     def _counted_path(self, call: seccomp.HeldCall) -> str | None:
-        if self._directory is None or self.hit:
+        if self._directory is None or (self.hit and self._full_file is None):
             return None
         if self._name in _WITHOUT_DESCRIPTOR:
             return ""

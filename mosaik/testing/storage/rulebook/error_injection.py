@@ -102,8 +102,8 @@ def inject_faults(
 ) -> Iterator[FaultedCommit]:
     """Yield one faulted commit per injection point, each on a new store.
 
-    The system calls ``names`` fail with the errno name ``error``. With ``large``, a large commit comes
-    first, to trigger the engine's deferred work.
+    The system calls ``names`` fail with ``error``, an effect of `Fault`. With ``large``, a large commit
+    comes first, to trigger the engine's deferred work.
     """
     for fault in _list_faults(context, names, error, large=large):
         worker, directory, before = prepare_writer(context, NotApplicable, fault)

@@ -8,7 +8,7 @@ from mosaik.storage import Capability
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import write_tree
-from mosaik.testing.storage.harness.injector import Fault
+from mosaik.testing.storage.harness.injector import SHORT_WRITE, Fault
 from mosaik.testing.storage.harness.reopen import read_tree
 from mosaik.testing.storage.harness.strace import (
     ALLOCATING_CALLS,
@@ -141,19 +141,37 @@ def disk_full(context: RuleContext) -> None:
     poisons the store. A batch that was not stored is never acknowledged.
     """
     for commit in inject_faults(context, ALLOCATING_CALLS, "ENOSPC"):
-        if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
-            _require_poisoned_commit(context, commit)
-            continue
-        if commit.reply.startswith(f"failed {STEP} StorageFull"):
-            observed = commit.worker.read(context.seed, STEP, commit.directory)
-            expect_step(observed, STEP - 1, STEP - 1, f"StorageFull after {commit.fault}")
-            commit.worker.run(context.seed, STEP, 1)
-        elif commit.reply != f"ack {STEP}":
-            raise RuleViolation(
-                f"after {commit.fault}: expected StorageFull or StoragePoisoned, observed "
-                f"{commit.reply}"
-            )
-        _kill_and_expect(context, commit, STEP)
+        _check_full_disk(context, commit)
+
+
+@rule("ERR-12", Guarantee.KILL_SAFE)
+def disk_fills_during_write(context: RuleContext) -> None:
+    """If the disk fills up in the middle of a write, the part that was written does no harm: a batch
+    that is acknowledged afterwards is present after reopening. The rule needs strace.
+    """
+    try:
+        for commit in inject_faults(context, WRITES, SHORT_WRITE):
+            _check_full_disk(context, commit)
+    except NotVerifiable as reason:  # The other rules of this guarantee work without tracing.
+        raise NotApplicable(str(reason)) from reason
+
+
+def _check_full_disk(context: RuleContext, commit: FaultedCommit) -> None:
+    """Check that the commit poisoned the store, or that it survives a kill once it has succeeded."""
+    if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
+        _require_poisoned_commit(context, commit)
+        return
+    if commit.reply.startswith(f"failed {STEP} StorageFull"):
+        observed = commit.worker.read(context.seed, STEP, commit.directory)
+        expect_step(observed, STEP - 1, STEP - 1, f"StorageFull after {commit.fault}")
+        commit.worker.run(context.seed, STEP, 1)
+        commit = commit._replace(fault=f"{commit.fault}, StorageFull and an acknowledged retry")
+    elif commit.reply != f"ack {STEP}":
+        raise RuleViolation(
+            f"after {commit.fault}: expected StorageFull or StoragePoisoned, observed "
+            f"{commit.reply}"
+        )
+    _kill_and_expect(context, commit, STEP)
 
 
 @rule("ERR-11", Guarantee.POWER_SAFE)

@@ -176,12 +176,13 @@ class WorkerProcess:
                     found.append(int(name))
         return found
 
-    def limit_file_size(self, size: int) -> None:
-        """Let the worker and its server grow no file beyond `size` bytes."""
+    def limit_file_size(self, size: int | None) -> None:
+        """Let the worker and its server grow no file beyond `size` bytes. None lifts the limit."""
         import resource  # Windows lacks it.
 
+        limit = resource.RLIM_INFINITY if size is None else size
         for pid in (self.pid, *self.server_pids()):
-            resource.prlimit(pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+            resource.prlimit(pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
 
     def kill(self) -> None:
         """Kill the worker and its server with SIGKILL. Replies that it already sent can still be received."""

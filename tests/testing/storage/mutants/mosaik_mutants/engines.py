@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from mosaik.errors import StorageFull
 from mosaik.storage import Capability, Change, Description
 from mosaik.storage.backends.memory.engine import MemoryEngine
 
@@ -206,6 +207,30 @@ class AcksFull(JournalEngine):
         self.size += len(data)
 
 
+class KeepsTornWrites(JournalEngine):
+    """Reports a full disk, but leaves the part of the frame that fitted. Later frames land behind it."""
+
+    def write(self, data: bytes) -> None:
+        try:
+            self.append(data)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            raise StorageFull("the disk is full") from error
+        finally:
+            self.size = os.fstat(self.file).st_size
+
+    def on_corrupt_frame(self, at: int) -> None:
+        """Take it for the end of the journal."""
+
+
+class IgnoresShortWrites(JournalEngine):
+    """Does not look at how many bytes were written."""
+
+    def append(self, data: bytes) -> None:
+        os.pwrite(self.file, data, self.size)
+
+
 class ServesUnsynced(JournalEngine):
     """Serves the journal on open without making it durable first."""
 
@@ -343,7 +368,9 @@ dies_of_corruption = plugin_for("journal-dies-of-corruption", DiesOfCorruption)
 forgets_directory = plugin_for("journal-forgets-directory", ForgetsDirectory)
 forgets_vote = plugin_for("journal-forgets-vote", ForgetsVote)
 half_commits = plugin_for("journal-half-commits", HalfCommits)
+ignores_short_writes = plugin_for("journal-ignores-short-writes", IgnoresShortWrites)
 keeps_tails = plugin_for("journal-keeps-tails", KeepsTails)
+keeps_torn_writes = plugin_for("journal-keeps-torn-writes", KeepsTornWrites)
 maps = plugin_for("journal-maps", Maps)
 mixes_groups = plugin_for("journal-mixes-groups", MixesGroups)
 opens_slowly = plugin_for("journal-opens-slowly", OpensSlowly)
