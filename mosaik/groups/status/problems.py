@@ -377,6 +377,12 @@ CATALOG: Final = {
         "are committed only when a voter with a trusted store has them too.",
         "Move the log to a new store with `mosaik log copy`. The node's log has the details.",
     ),
+    "store_outdated": (
+        "warning",
+        "This node's store lacks writes that were among its files, and are now kept in {name}.",
+        "After a power failure that is harmless: delete that directory. If files were copied over the "
+        'store, acknowledged commands may be missing; see "A store is outdated" in the runbook.',
+    ),
     "store_slow": (
         "warning",
         "The latest write to the store took more than {seconds:g} s.",
@@ -611,6 +617,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("suspect_tail")
     if running.opened is not None and running.opened.recovered.sync_failure:
         yield problem("untrusted_store")
+    if running.opened is not None and (copies := running.opened.store.later_copies):
+        yield problem("store_outdated", name=copies[0])
     if not running.guard.expects_joins and (logs := running.guard.unserved_logs()):
         yield problem("unserved_logs", groups=format_some([short(each.group) for each in logs]))
     new, *older = running.config.keys.accepted

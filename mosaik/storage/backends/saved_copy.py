@@ -53,10 +53,10 @@ class SavedCopy(ABC):
     def discard(self) -> None:
         """Delete the copy durably, so that it can never replace newer data after a crash."""
 
-    def archive(self) -> None:
+    def archive(self, suffix: str = "") -> None:
         """Rename the copy so that it is never restored. Call this before the store is written."""
         if self.exists:
-            names = (self.path.with_name(f"{self.path.name}-{number}") for number in count(1))
+            names = (Path(f"{self.path}-{number}{suffix}") for number in count(1))
             rename_synced(self.path, next(name for name in names if not name.exists()))
 
 

@@ -48,6 +48,8 @@ from mosaik.storage.transient import is_transient
 _logger = logging.getLogger(__name__)
 
 _COPIES: Final = ("*.rescued", "*.replaced", "*-wal.damaged*", "set-aside*")
+#: Ends the name of a saved copy that has writes which the store lacks.
+LATER_SUFFIX: Final = ".later"
 
 
 class EnginePlace(NamedTuple):
@@ -62,6 +64,7 @@ class FileGuard:
 
     Attributes:
         lost: The files that `check` found missing, replaced or overwritten.
+        later_copies: The saved copies that have writes which the store lacks, until they are removed.
         obstacle: Why `try_rescue` last returned False, or empty. Nothing may be written if it is set.
     """
 
@@ -93,6 +96,7 @@ class FileGuard:
         self._copy: Path | None = None
         self.obstacle = ""
         self.lost: list[Path] = []
+        self.later_copies: list[Path] = []
 
     def start(self) -> None:
         """Take note of the files as they are now. A second call does nothing."""
@@ -103,6 +107,7 @@ class FileGuard:
             paths.append(self._place.path.parent)  # It differs behind a symbolic link.
         self._never_seen = {*self._find_lost()} - {*self._sidecars}
         self._directories = [HeldDirectory(path) for path in dict.fromkeys(paths)]
+        self.later_copies = [each for each in self.copies() if each.suffix == LATER_SUFFIX]
 
     def on_commit(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -115,6 +120,7 @@ class FileGuard:
         if self._directories:
             try:
                 self.lost = sorted({*self.lost, *self._find_lost()})
+                self.later_copies = [each for each in self.later_copies if each.exists()]
             except OSError as error:  # That proves no loss, and the next check may succeed.
                 _logger.debug("the files of a store could not be checked: %s", error)
             if readable and self._place and not self.lost and not self._reads_back(readable):

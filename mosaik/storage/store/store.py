@@ -323,6 +323,11 @@ class EngineStore:
     def lost_files(self) -> list[Path]:
         return self._guard.lost if self._guard is not None else []
 
+    @property
+    def later_copies(self) -> Sequence[Path]:
+        """See `FileGuard.later_copies`. It does not block."""
+        return self._guard.later_copies if self._guard is not None else []
+
     def copies(self) -> list[Path]:
         """See `FileGuard.copies`."""
         return self._guard.copies() if self._guard is not None else []

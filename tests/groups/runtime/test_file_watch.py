@@ -288,3 +288,25 @@ def test_rocksdb_lists_lost_directory_without_a_file_descriptor(tmp_path: Path) 
         with patch.object(Path, "read_bytes", side_effect=error), suppress(StorageLost):
             store.shared.check()
         assert store.shared.lost_files
+
+
+async def test_rocksdb_store_older_than_its_files_is_reported_until_they_are_removed(
+    tmp_path: Path,
+) -> None:
+    require("rocksdb")
+    data = tmp_path / "data"
+    async with running(data, storage="rocksdb") as group:
+        await group.execute(ONE)
+        early = shutil.copytree(data, tmp_path / "early")
+        await group.execute(ONE)
+    shutil.copytree(early, data, dirs_exist_ok=True)
+    async with running(data, storage="rocksdb") as group:
+        assert await group.query(VALUE) == 1
+        assert await codes(group) == {"store_outdated"}
+    async with running(data, storage="rocksdb") as group:
+        [problem] = (await group.inspect()).problems
+        [kept] = data.glob("rocksdb/set-aside*")
+        assert str(kept) in problem.message
+        shutil.rmtree(kept)
+        await asyncio.sleep(3)
+        assert not await codes(group)

@@ -190,7 +190,7 @@ def test_rocksdb_keeps_later_table_that_a_power_loss_could_explain(node: Path) -
     shutil.copytree(grow("rocksdb", node, 5), node, dirs_exist_ok=True)
     tables = {each.read_bytes() for each in node.rglob("*.sst")}
     served("rocksdb", node)
-    assert tables == {each.read_bytes() for each in node.rglob("set-aside-1/*.sst")}
+    assert tables == {each.read_bytes() for each in node.rglob("set-aside-1.later/*.sst")}
 
 
 def test_rocksdb_keeps_no_copy_after_a_crash_in_a_flush(node: Path) -> None:

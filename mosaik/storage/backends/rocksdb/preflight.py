@@ -45,6 +45,7 @@ from mosaik._system.syncs import sync_file
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
 from mosaik.storage.backends.saved_copy import SavedDirectory, rename_synced
+from mosaik.storage.store.file_guard import LATER_SUFFIX
 
 _logger = logging.getLogger(__name__)
 
@@ -143,7 +144,7 @@ def release_saved_files(directory: Path, sequence: int, url: str) -> None:
     """Discard the saved copy, unless its tables hold writes after the last recovered ``sequence`` number.
 
     A power failure can leave one such table, if a flush overtook the sync of a write that was never
-    acknowledged. The copy is then kept. More of them are refused.
+    acknowledged. The copy is then kept, under a name that the node's status reports. More are refused.
     """
     saved = saved_files(directory)
     later = sorted(it.name for it in saved.path.glob("*.sst") if _largest_sequence(it) > sequence)
@@ -156,8 +157,9 @@ def release_saved_files(directory: Path, sequence: int, url: str) -> None:
             url=url,
         )
     if later:
-        saved.archive()
-        _logger.warning("the store lacks writes of %s, which is kept in %s-*", later[0], saved.path)
+        saved.archive(LATER_SUFFIX)
+        kept = f"{saved.path}-*{LATER_SUFFIX}"
+        _logger.warning("the store lacks writes of %s, which is kept in %s", later[0], kept)
     else:
         saved.discard()
 
