@@ -62,3 +62,17 @@ def test_edit_that_keeps_size_and_time_is_not_hidden_by_cached_bytecode(
     module = ModuleType("late")
     SourceFileLoader("late", str(file)).exec_module(module)
     assert module.a == 2
+
+
+def test_file_that_nothing_has_imported_joins_the_release_once_it_is_accepted(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(__file__=str(file.parent / "shop.py")))
+    files = CodeFiles.around("shop")
+    assert files.release().has(str(file))
+    file.write_text("a = 22")
+    time.sleep(0.05)
+    assert str(file) not in files.scan()
+    assert not files.release().has(str(file))
+    files.accept()
+    assert files.release().has(str(file))

@@ -54,15 +54,15 @@ class GroupCalls:
         if reply.is_error:
             raise self._decode_error(reply, request)
         (result,) = self._outcomes.decode_results([reply.outcome], [request])
-        if isinstance(result, CodecError) and reply.index is not None:
-            raise result_unreadable(reply.index, result)
+        if isinstance(result, CodecError) and reply.applied_at is not None:
+            raise result_unreadable(reply.applied_at, result)
         if isinstance(result, BaseException):
             raise result
-        return result if reply.index is None else Applied(reply.index, result)
+        return result if reply.applied_at is None else Applied(reply.applied_at, result)
 
     def _decode_error(self, reply: GroupReply, request: object) -> Exception:
-        if reply.index is not None:
-            return ResultUnavailable(reply.outcome.decode(), index=reply.index)
+        if reply.applied_at is not None:
+            return ResultUnavailable(reply.outcome.decode(), index=reply.applied_at)
         error = self._outcomes.decode_error(reply.outcome)
         if isinstance(error, Offline | OutcomeUnknown):
             error.commands = [request]

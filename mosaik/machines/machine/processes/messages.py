@@ -66,13 +66,13 @@ class GroupReply(NamedTuple):
     """A result or an error of `OutcomeCodec`.
 
     Attributes:
-        index: Where a command was applied. With an error, ``outcome`` is the text of `ResultUnavailable`.
+        applied_at: The index of a command. With an error, ``outcome`` is the text of `ResultUnavailable`.
         record: The one in force, unless an earlier reply in this run had it.
     """
 
     outcome: bytes
     is_error: bool
-    index: Index | None
+    applied_at: Index | None
     record: MachineRecord | None
 
 
