@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
@@ -107,11 +107,11 @@ def hosts(tmp_path: Path) -> Iterator[list[Host]]:
             host.process.kill()
 
 
-def mosaik(host: Host, *arguments: str) -> Any:
-    command = [sys.executable, "-m", "mosaik", *arguments, "--json"]
+def reload(host: Host) -> tuple[int, str]:
+    command = [sys.executable, "-m", "mosaik", "reload", "--json"]
     done = subprocess.run(command, cwd=host.directory, capture_output=True, text=True, check=False)
     assert done.stdout, done.stderr
-    return json.loads(done.stdout)
+    return done.returncode, json.loads(done.stdout)["outcome"]
 
 
 def books(host: Host) -> dict[str, dict[str, int]]:
@@ -146,14 +146,14 @@ def test_refused_and_early_releases_store_no_wrong_value_and_fail_no_task(
     wait_for_runs(first)
 
     put_in_place(hosts, "broken")
-    assert first.deploy() == "refused"
+    assert reload(first) == (1, "refused")
     for host in hosts:
         link(host, "1")
     wait_for_runs(first)
 
     put_in_place(hosts, "2")
     for host in hosts:
-        assert host.deploy() == "deployed"
+        assert reload(host) == (0, "deployed")
         wait_until_healthy(host)
     wait_for_runs(first)
 
