@@ -305,8 +305,9 @@ class _Supervisor:
     async def _reload_command(self) -> list[str]:
         """Send the command SIGHUP, now or after the next deploy. Return what has gone wrong."""
         hangup, deadline = HANGUP_SIGNALS[0], self._started_at + _HANDLER_TIMEOUT
-        would_die = partial(run_in_thread, is_killed_by, self._command.process.pid, hangup)
-        while (is_fatal := await would_die()) and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+        while is_fatal := await run_in_thread(is_killed_by, self._command.process.pid, hangup):
+            if time.monotonic() >= deadline:
+                break
             await asyncio.sleep(_HANDLER_INTERVAL)
         if self._is_stopping:
             return [_STOPPING.message]
