@@ -35,8 +35,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         (
-            "mosaik(nodes=3, storage='sqlite', machine=..., consensus=...): arguments for "
-            "the `cluster` fixture; see mosaik.testing.Cluster"
+            "mosaik(nodes=3, storage='sqlite', machine=..., consensus=..., start_timeout=30): "
+            "arguments for the `cluster` fixture; see mosaik.testing.Cluster"
         ),
     )
 
@@ -107,4 +107,9 @@ def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) ->
     if not isinstance(nodes, int) or nodes < 1:
         raise pytest.UsageError(
             f"@pytest.mark.mosaik(nodes={nodes!r}): nodes must be an integer of at least 1"
+        )
+    timeout = arguments.get("start_timeout", 1)
+    if not isinstance(timeout, int | float) or timeout <= 0:
+        raise pytest.UsageError(
+            f"@pytest.mark.mosaik(start_timeout={timeout!r}): pass a positive number of seconds"
         )

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.testing import Cluster
+from mosaik.testing import Cluster, ProcessEnded
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -109,6 +109,7 @@ def test_closest_marker_wins(tmp_path: Path) -> None:
             ("takes an import path because each node is a separate process; use 'builtins:dict'"),
         ),
         ("nodes='3'", "nodes must be an integer of at least 1"),
+        ("start_timeout='3m'", "pass a positive number of seconds"),
     ],
 )
 def test_invalid_marker_argument_is_reported_with_remedy(
@@ -116,6 +117,16 @@ def test_invalid_marker_argument_is_reported_with_remedy(
 ) -> None:
     text = f"import pytest\n@pytest.mark.mosaik({argument})\ndef test_it(cluster): pass\n"
     assert remedy in run(tmp_path, text).stdout
+
+
+@pytest.mark.mosaik(nodes=1, wrapper=[sys.executable, "-c", "input()"], start_timeout=0.01)
+@pytest.mark.real_time
+async def test_start_timeout_of_marker_limits_starts_and_restarts(cluster: Cluster) -> None:
+    with pytest.raises(ProcessEnded, match=r"within 0\.01 s"):
+        await cluster.__aenter__()
+    with pytest.raises(ProcessEnded, match=r"within 0\.01 s"):
+        await cluster.nodes[0].restart()
+    await cluster.kill()
 
 
 @pytest.mark.slow

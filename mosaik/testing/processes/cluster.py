@@ -72,6 +72,8 @@ class Cluster:
             the `async with` block raises and the replicas differ, a note on the exception says how.
             On macOS, partitions need the loopback aliases 127.0.1.1, 127.0.1.2 and so on.
         path: Extra directories from which the nodes import modules.
+        start_timeout: Seconds that a node may take to start or restart. Raise it on a slow machine,
+            or if the state machine's imports take long.
 
     Attributes:
         nodes: The nodes, named `node-1`, `node-2` and so on.
@@ -94,10 +96,12 @@ class Cluster:
         wrapper: Sequence[str] = (),
         instrumented: bool = False,
         path: Sequence[str | os.PathLike[str]] = (),
+        start_timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
         machines = _machine_per_node(machine, nodes)
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
+        self._start_timeout: Final = start_timeout
         self.settings: Final[Mapping[str, Any]] = {
             "bootstrap_expect": nodes,
             "max_voters": max(nodes, ConsensusConfig().max_voters),
@@ -161,7 +165,9 @@ class Cluster:
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
         python = [*wrapper, sys.executable]
-        return ClusterNode(name, self.directory, address, url, settings, python, environ)
+        return ClusterNode(
+            name, self.directory, address, url, settings, python, environ, self._start_timeout
+        )
 
     def _make_proxy(self) -> ProxyThread:
         names = [node.name for node in self.nodes]
@@ -210,11 +216,11 @@ class Cluster:
             )
         return Client(self.network, bootstrap=self.addresses, key=self.key, **options)
 
-    async def start(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+    async def start(self, *, timeout: float | None = None) -> None:
         """Start every node that is not running, and wait until each one listens.
 
         Args:
-            timeout: Seconds to wait.
+            timeout: Seconds to wait. The default is `start_timeout`.
 
         Raises:
             ProcessEnded: A node exited during startup, or the timeout expired.

@@ -66,6 +66,7 @@ class ClusterNode:
         settings: dict[str, Any],
         python: Sequence[str] = (sys.executable,),
         environ: Mapping[str, str] | None = None,
+        start_timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
         self.name: Final = name
         self.data_dir: Final = directory / name
@@ -73,6 +74,7 @@ class ClusterNode:
         self.storage: Final = storage
         self.settings: Final = settings
         self._config_file = directory / f"{name}.toml"
+        self._start_timeout = start_timeout
         self._peer: PeerId | None = None
         self._results = ResultReader()
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
@@ -99,16 +101,17 @@ class ClusterNode:
         """Whether the process exists. A paused node counts as running."""
         return self.process.is_running
 
-    async def start(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+    async def start(self, *, timeout: float | None = None) -> None:
         """Start the node and wait until it listens.
 
         Args:
-            timeout: Seconds to wait.
+            timeout: Seconds to wait. The default is the cluster's `start_timeout`.
 
         Raises:
             ProcessEnded: The node exited during startup, or the timeout expired. The message
                 includes the end of its log.
         """
+        timeout = self._start_timeout if timeout is None else timeout
         self._config_file.write_text(_to_toml(self.settings))
         await self.process.start()
         event = await self.process.wait_for_event("listening", timeout=timeout)
