@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
-from itertools import cycle, islice
+from itertools import chain, cycle, islice
 from typing import Final
 
 from mosaik._system.sockets import allow_rebinding
@@ -27,21 +27,39 @@ def free_ports(count: int) -> list[int]:
     Raises:
         OSError: The block has too few free ports, or no block is left.
     """
-    candidates = islice(_claim_block(os.getpid()), _BLOCK_SIZE)
+    candidates = islice(_reused_ports(os.getpid()), _BLOCK_SIZE)
     ports = list(islice(filter(_is_free, candidates), count))
     if len(ports) < count:
         raise OSError(errno.EADDRINUSE, f"{count} ports are needed, and {len(ports)} are free")
     return ports
 
 
+def unique_port() -> int:
+    """Return a free TCP port of 127.0.0.1 that no other caller gets until this process exits.
+
+    Raises:
+        OSError: No block of ports is left.
+    """
+    return next(filter(_is_free, _unique_ports(os.getpid())))
+
+
 @cache
-def _claim_block(_pid: int) -> Iterator[int]:
+def _reused_ports(_pid: int) -> Iterator[int]:
+    return cycle(_claim_block())
+
+
+@cache
+def _unique_ports(_pid: int) -> Iterator[int]:
+    return chain.from_iterable(iter(_claim_block, None))
+
+
+def _claim_block() -> range:
     """Claim a block until this process exits, by holding the UDP port with its first number."""
     for first in random.SystemRandom().sample(_BLOCKS, len(_BLOCKS)):
         with socket.socket(type=socket.SOCK_DGRAM) as claim, suppress(OSError):
             claim.bind(("127.0.0.1", first))
             claim.detach()
-            return cycle(range(first, first + _BLOCK_SIZE))
+            return range(first, first + _BLOCK_SIZE)
     raise OSError(errno.EADDRINUSE, f"{len(_BLOCKS)} other processes hold all blocks of ports")
 
 

@@ -98,7 +98,7 @@ class _Engine(UnixStreamServer):
 
     def _published(self, name: str) -> dict[str, Any]:
         if (server := self._servers.get(name)) is None:
-            return {}
+            return {"State": {"Status": "running"}}
         return {
             "State": {"Status": "running" if server._is_running() else "exited"},
             "NetworkSettings": {"Ports": {"5432/tcp": [{"HostPort": str(server.port)}]}},

@@ -13,7 +13,7 @@ from testcontainers.core.config import ConnectionMode, testcontainers_config
 from testcontainers.core.container import DockerContainer
 
 from mosaik.errors import ConfigError, StorageUnavailable
-from mosaik.testing import ContainerServer, postgres_server
+from mosaik.testing import ContainerServer, free_ports, postgres_server
 from mosaik.testing.servers import postgres
 from mosaik.testing.storage import BackendInContainer, RuleOutcome
 from tests.docs.pages import DOCS, files
@@ -41,9 +41,6 @@ def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Non
         monkeypatch.setenv("MOSAIK_TEST_SERVERS", "process")
     else:
         request.getfixturevalue("fake_docker")
-        monkeypatch.setattr(testcontainers_config, "tc_host_override", "127.0.0.1")
-        mode = ConnectionMode.docker_host
-        monkeypatch.setattr(testcontainers_config, "connection_mode_override", mode)
 
 
 @pytest.mark.slow_variants
@@ -88,6 +85,30 @@ def test_container_that_is_started_or_has_no_port_is_refused() -> None:
             ContainerServer(container)
         with pytest.raises(ConfigError, match="has been started"):
             ContainerServer(container.with_exposed_ports(1))
+
+
+@pytest.mark.usefixtures("fake_docker")
+@pytest.mark.parametrize("mode", ConnectionMode)
+def test_container_is_published_and_reached_on_loopback_only(
+    mode: ConnectionMode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(testcontainers_config, "connection_mode_override", mode)
+    container = DockerContainer("python:3", ports=[1, 2]).with_bind_ports(3, 4433)
+    with ContainerServer(container, lambda _host, _port: True) as server:
+        bindings = container.get_wrapped_container().attrs["HostConfig"]["PortBindings"]
+        assert [each["HostIp"] for (each,) in bindings.values()] == ["127.0.0.1"] * 3
+        assert bindings["3/tcp"][0]["HostPort"] == "4433"
+        assert server.url("{host}:{port}") == f"127.0.0.1:{bindings['1/tcp'][0]['HostPort']}"
+    assert server.port not in free_ports(150) + free_ports(150)
+
+
+@pytest.mark.usefixtures("fake_docker")
+def test_container_on_engine_of_another_machine_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(testcontainers_config, "tc_host_override", "engine.example")
+    monkeypatch.setattr("mosaik.testing.servers.server.START_TIMEOUT", 0)
+    server = ContainerServer(DockerContainer("python:3", ports=[1]))
+    with pytest.raises(ConfigError, match=r"engine at engine\.example; run the tests on"), server:
+        pass
 
 
 @pytest.fixture

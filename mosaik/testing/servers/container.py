@@ -5,10 +5,10 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
-from mosaik._system.ports import free_ports
-from mosaik.errors import ConfigError
+from mosaik._system.ports import unique_port
+from mosaik.errors import ConfigError, StorageUnavailable
 from mosaik.testing.servers.server import DatabaseServer, wait_until_ready
 
 if TYPE_CHECKING:
@@ -26,7 +26,10 @@ def _keeps_connection(host: str, port: int) -> bool:
 
 
 class ContainerServer(DatabaseServer):
-    """A server in a container. It needs the extra `containers` and a Docker engine.
+    """A server in a container. It needs the extra `containers` and a Docker engine on this machine.
+
+    Its ports are published on 127.0.0.1 only. Unless you bind a port yourself, no other server gets it
+    until this process exits, so a URL reaches this server or none.
 
     Args:
         container: A container that has not been started. Its first exposed port is the server's.
@@ -43,6 +46,8 @@ class ContainerServer(DatabaseServer):
         self._container = container
         self._is_ready = is_ready or _keeps_connection
         self._is_closed = False
+        #: The published address of each exposed port.
+        self._bindings: dict[str, tuple[str, int]] = {}
         if not container.ports:
             raise ConfigError("the container exposes no port; call with_exposed_ports(PORT)")
         if self._exists():
@@ -64,24 +69,51 @@ class ContainerServer(DatabaseServer):
         return wrapped.status == "running"
 
     def start(self) -> None:
-        """Start the container unless it is running, and wait until the server is ready."""
+        """Start the container unless it is running, and wait until the server is ready.
+
+        Raises:
+            ConfigError: The engine publishes its ports on another machine.
+            StorageUnavailable: The server exited, or was not ready within a minute.
+        """
         container = self._container
-        exposed, published = next(iter(container.ports.items()))
         if not self._exists():
-            # Docker would choose another port at each start, and the nodes keep their URL.
-            container.with_bind_ports(exposed, published or free_ports(1)[0]).start()
+            self._create()
         elif not self._is_running():
             container.get_wrapped_container().start()
-        self.host = container.get_container_host_ip()
-        self.port = container.get_exposed_port(int(exposed.partition("/")[0]))
-        wait_until_ready(
-            lambda: self._is_ready(self.host, self.port),
-            self._is_running,
-            lambda: b"".join(container.get_logs()),
-        )
+        _, self.port = next(iter(self._bindings.values()))
+        try:
+            wait_until_ready(
+                lambda: self._is_ready(self.host, self.port),
+                self._is_running,
+                lambda: b"".join(container.get_logs()),
+            )
+        except StorageUnavailable as error:
+            engine = container.get_docker_client().host()
+            if engine in {"localhost", self.host} or not self._is_running():
+                raise
+            raise ConfigError(
+                f"the container runs, but does not answer at {self.host}:{self.port}. It is published "
+                f"on the loopback interface of the Docker engine at {engine}; run the tests on that "
+                "machine, and in a container only with --network=host"
+            ) from error
+
+    def _create(self) -> None:
+        # The nodes keep their URL. Docker would choose another port at each start, and it gives the
+        # container's own IP address to the next container while this one is down.
+        container = self._container
+        if not self._bindings:
+            for exposed, published in container.ports.items():
+                self._bindings[exposed] = (self.host, published or unique_port())
+        # testcontainers has no method for this, but passes `ports` to Docker's library unchanged.
+        cast("dict[str, object]", container.ports).update(self._bindings)
+        container.start()
 
     def kill(self) -> None:
-        """Kill the container if it is running. Its files and volumes stay."""
+        """Kill the container if it is running. Its files and volumes stay.
+
+        The engine may take seconds to deliver the signal. Keep writing until this returns, or the
+        server has time to flush what a store did not sync.
+        """
         if self._exists() and self._is_running():
             wrapped = self._container.get_wrapped_container()
             wrapped.kill()

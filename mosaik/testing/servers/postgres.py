@@ -17,7 +17,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from mosaik._system.ports import free_ports
+from mosaik._system.ports import unique_port
 from mosaik._system.prctl import IS_LINUX, PARENT_DEATH_SIGNAL, prctl
 from mosaik._system.users import is_root
 from mosaik.errors import ConfigError
@@ -27,6 +27,9 @@ from mosaik.testing.servers.server import START_TIMEOUT, DatabaseServer, wait_un
 _VARIABLE: Final = "MOSAIK_TEST_SERVERS"
 #: Where Debian and Red Hat install the server's programs, below /usr.
 _INITDB: Final = ("lib/postgresql/*/bin/initdb", "pgsql-*/bin/initdb")
+#: By default, PostgreSQL writes out unsynced commits every 200 ms, which is sooner than Docker delivers
+#: a kill. With the longest delay that it accepts, the last ones are still in memory.
+_SETTINGS: Final = {"wal_writer_delay": "10s"}
 
 
 def postgres_server(
@@ -39,17 +42,18 @@ def postgres_server(
     To insist on one, set the environment variable `MOSAIK_TEST_SERVERS` to `container` or `process`.
 
     Args:
-        settings: Server settings, as in `postgresql.conf`.
+        settings: Server settings, as in `postgresql.conf`. `wal_writer_delay` defaults to 10 s, so
+            that a kill loses the last commits of a store that does not sync.
         image: The container's image.
 
     Raises:
         ConfigError: This machine cannot run the server, or the variable has another value.
     """
-    options = [f"--{name}={value}" for name, value in (settings or {}).items()]
+    options = [f"--{name}={value}" for name, value in {**_SETTINGS, **(settings or {})}.items()]
     kind = os.environ.get(_VARIABLE) or ("container" if _has_docker() else "process")
     if kind not in {"container", "process"}:
         raise ConfigError(f"{_VARIABLE} is {kind!r}; set it to container or process")
-    password = secrets.token_hex(16)  # Other users, and with Docker other hosts, reach the port.
+    password = secrets.token_hex(16)  # Other users of this machine can reach the port.
     server = _Process(options) if kind == "process" else _container(image, options, password)
     server.password = password
     return server
@@ -142,7 +146,7 @@ class _Process(DatabaseServer):
         if self._is_running():
             return
         self._directory = self._directory or self._create()
-        self.port = self.port or free_ports(1)[0]
+        self.port = self.port or unique_port()
         command = [str(self._programs / "postgres"), "-D", "data", f"--port={self.port}"]
         command += [f"--listen_addresses={self.host}", "--unix_socket_directories="]
         command += ["--dynamic_shared_memory_type=mmap"]  # A kill then leaves nothing in /dev/shm.
