@@ -18,7 +18,9 @@ RUN groupadd --gid 10001 mosaik \
 COPY --from=build /opt/mosaik /opt/mosaik
 
 # The data directory is below the mount point, because Kubernetes mounts a volume as root.
+# gunicorn puts its control socket in HOME, and logs an error if it cannot write there.
 ENV PATH=/opt/mosaik/bin:$PATH \
+    HOME=/tmp \
     MOSAIK_NETWORK__DATA_DIR=/var/lib/mosaik/node \
     MOSAIK_NETWORK__LISTEN=0.0.0.0:4433 \
     MOSAIK_STORAGE__URL=sqlite \
@@ -31,7 +33,8 @@ VOLUME /var/lib/mosaik
 EXPOSE 4433 9100
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
     CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:9100/readyz')"]
-ENTRYPOINT ["mosaik"]
+# PID 1 would miss a signal that arrives while Python starts. A blocked one waits until mosaik handles it.
+ENTRYPOINT ["env", "--block-signal=HUP,INT,TERM", "mosaik"]
 # An image that adds your application runs it beside the member, and needs no init process:
 #   CMD ["node", "--", "gunicorn", "app:app", "--bind", "0.0.0.0:8000", "--workers", "4"]
 CMD ["node"]

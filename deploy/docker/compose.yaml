@@ -38,16 +38,19 @@ services:
 
   node-1:
     <<: *node
+    hostname: node-1  # The member's name. The default changes whenever the container is recreated.
     volumes: ["key:/etc/mosaik:ro", "data-1:/var/lib/mosaik"]
     ports: ["127.0.0.1:9101:9100"]
 
   node-2:
     <<: *node
+    hostname: node-2
     volumes: ["key:/etc/mosaik:ro", "data-2:/var/lib/mosaik"]
     ports: ["127.0.0.1:9102:9100"]
 
   node-3:
     <<: *node
+    hostname: node-3
     volumes: ["key:/etc/mosaik:ro", "data-3:/var/lib/mosaik"]
     ports: ["127.0.0.1:9103:9100"]
 

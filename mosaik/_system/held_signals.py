@@ -46,6 +46,16 @@ def holding_signals() -> Generator[None]:
         yield
 
 
+def unblock_signals() -> None:
+    """Receive SIGHUP and the stop signals, also those that have waited since before this program began.
+
+    The kernel drops a signal for PID 1 that has no handler yet, unless it is blocked. So the image
+    starts Python with them blocked. Install the handlers first.
+    """
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, (*_STOPS, *_HANGUPS))
+
+
 def take_held(signum: int) -> bool:
     """Return True, once, if this signal has been held."""
     is_held = signum in _held

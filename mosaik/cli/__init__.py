@@ -7,7 +7,7 @@ stopped nodes), `mosaik.client` (running nodes) and `mosaik.testing`.
 import sys
 from collections.abc import Sequence
 
-from mosaik._system.held_signals import holding_signals
+from mosaik._system.held_signals import holding_signals, unblock_signals
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -19,9 +19,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from mosaik._system.signals import interrupted_by_sigterm
 
         with interrupted_by_sigterm():
+            unblock_signals()
             return _run(arguments)
     # A node may get signals at any time, and its imports take long. So they all come after this.
     with holding_signals():
+        unblock_signals()
         from mosaik._system.inheritance import at_start
 
         at_start()

@@ -365,3 +365,14 @@ def test_guides_rollout_deploys_to_all_hosts_or_stops_at_the_first_refusal(tmp_p
         deployed = roll_out(SHOP + "    note: str = ''\n")
         assert deployed.returncode == 0, deployed.stdout + deployed.stderr
         assert deployed.stdout.count("the new code is deployed") == 3
+
+
+def test_sigterm_that_was_blocked_before_python_started_stops_the_node(service: Service) -> None:
+    program = (
+        "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]); "
+        "signal.raise_signal(signal.SIGTERM); "
+        "os.execv(sys.executable, [sys.executable, '-m', 'mosaik', *sys.argv[1:]])"
+    )
+    service.start(program=["-c", program])
+    assert not service.becomes_ready()
+    assert (service.process.returncode, service.log) == (0, "")
