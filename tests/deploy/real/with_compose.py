@@ -27,7 +27,7 @@ def app(environ, start_response):
     start_response("200 OK", [])
     return [b"hello"]
 """
-#: It retries, because gunicorn starts after the member.
+#: It retries, because gunicorn may not listen yet.
 GET: Final = """
 import time, urllib.request
 for _ in range(600):
@@ -157,6 +157,7 @@ def test_gunicorn_in_the_image_serves_reloads_and_stops_without_an_error(
     web_image: str, start: Callable[..., str]
 ) -> None:
     container = start(web_image)
+    docker("exec", container, *STATUS, "1")
     assert docker("exec", container, "python", "-c", GET) == "hello"
     docker("exec", container, "mosaik", "reload")
     assert docker("exec", container, "python", "-c", GET) == "hello"
