@@ -20,6 +20,9 @@ from mosaik.groups.witness import WitnessFiles
 
 _logger: Final = logging.getLogger("mosaik.node")
 
+#: Seconds between two scans for late imports. Until its first, even a new hard link to a file is a change.
+_SCAN_INTERVAL: Final = 30.0
+
 #: Reloads the keys and tickets, and returns a message for each that could not be reloaded.
 ReloadKeys = Callable[[], Awaitable[list[str]]]
 
@@ -107,7 +110,9 @@ class SignalControls(Controls):
 
     async def accompany(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
         self.reloads.listen()  # The data directory exists now.
-        await asyncio.Event().wait()
+        while True:
+            await run_in_thread(self.files.scan)
+            await asyncio.sleep(_SCAN_INTERVAL)
 
     async def after_start(self, reload_keys: ReloadKeys) -> None:
         async def reload(_is_explicit: bool) -> Result:
