@@ -308,12 +308,15 @@ class Definition:
                 f"the task returned a value of type {kind}. Return None, or a command that stores "
                 "the result"
             )
-        return self.encode_call(result, "return")[0]
+        return self.encode_call(result, "return", self.command_limit.check)[0]
 
-    def encode_call(self, command: object, verb: str) -> tuple[bytes, Any]:
+    def encode_call(
+        self, command: object, verb: str, admit: Callable[[bytes], None] | None = None
+    ) -> tuple[bytes, Any]:
         """Encode a call that is to run later. Return that, and the call as it will be decoded.
 
         `verb` is "schedule" for a timer, and "start" for a backfill. For a task, it is "enqueue" or "return".
+        `admit` checks the encoding of a call that brings new data into the group.
         """
         if isinstance(command, Backfill) != (verb == "start"):
             raise CodecError(
@@ -324,7 +327,6 @@ class Definition:
             # An inherited method builds the call of its own class, which a subclass may have extended.
             is_own = type(command) in self._recorded
             codec = self.command_codec if is_own else Codec[Any](type(command))
-            admit = self.command_limit.check if verb == "return" else None
             if is_too_deep(encoded := codec.encode_checked(command, admit)):
                 raise CodecError("it is nested too deeply")
             if verb == "schedule":

@@ -183,6 +183,8 @@ def _index_rows(task: TaskState | None) -> dict[bytes, int]:
     if task is None:
         return {}
     name = _text(task.name)
+    # No command can replace or cancel a task with a final error, and thousands of them may share a key.
+    key = None if task.final_error else task.key
     prefixes: dict[bytes, int] = {_PERIODIC: 0} if task.period else {}
     if task.phase is Phase.READY:
         part = _SUSPECT_READY if task.is_suspect else _READY
@@ -194,17 +196,17 @@ def _index_rows(task: TaskState | None) -> dict[bytes, int]:
     elif task.phase is Phase.BLOCKED:
         prefixes[_NAME_BLOCKED + name] = 0
     else:
-        key = b"\0" if task.key is None else b"\1" + _text(task.key)
-        prefixes[_NAME_FAILED + name + key] = 0
+        suffix = b"\0" if key is None else b"\1" + _text(key)
+        prefixes[_NAME_FAILED + name + suffix] = 0
     if task.phase is Phase.FAILED:
         prefixes[_FAILED] = 0
     else:
         if task.queue is not None:
             prefixes[_QUEUED + _text(task.queue)] = 0
-        if task.key is not None:
+        if key is not None:
             part = _KEY_STARTED if task.runs else _KEY_UNSTARTED
             part = _KEY_REPLACED if task.is_replaced else part
-            prefixes[part + name + _text(task.key)] = 0
+            prefixes[part + name + _text(key)] = 0
     return {prefix + task.place.to_bytes(8): value for prefix, value in prefixes.items()}
 
 

@@ -20,7 +20,8 @@ from mosaik.machines.machine.tasks.commands import (
     RetryTasks,
     StartTasks,
 )
-from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore
+from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore, _index_rows
+from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.testing import MachineHarness
 from tests.groups.runtime.machine.test_failures import problems_of
 from tests.groups.upgrades.support import Nodes
@@ -250,7 +251,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
         lifecycle._give_up, "task.is_replaced and not task.has_returned", "task.is_replaced"
     ),
     kept_command_outlives_its_key_a_retry_and_a_leader: edits(
-        lifecycle._cancel_all, "task.owes_command", "False"
+        lifecycle._cancel_all, "task.has_returned", "False"
     ),
     command_that_waits_for_a_rollout_is_kept_for_the_next_leader: edits(
         lifecycle.keep_command, "task.has_returned", "True"
@@ -262,7 +263,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
         lifecycle.keep_failure, "store.add(kept, call)", "pass"
     ),
     failed_on_failure_outlives_its_key: edits(
-        lifecycle._cancel_all, "task.owes_command", "task.has_returned"
+        _index_rows, "None if task.final_error else task.key", "task.key"
     ),
     repeated_on_failure_gets_the_first_error_after_lost_runs: edits(
         TaskEntry.sequel, "self._failure.error", "task.error"
@@ -342,6 +343,56 @@ def test_failed_command_of_a_periodic_task_is_kept_beyond_its_period() -> None:
     assert (bank.run_tasks(), bank.tasks.retry(state="failed"), bank.run_tasks()) == (1, 1, 1)
     assert bank.machine.finished == ["day 2", "day 1"]
     assert [each.delay for each in bank.tasks.list()] == [10]
+
+
+def test_reuse_of_a_key_reads_none_of_the_tasks_whose_on_failure_has_failed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = Log(Bank)
+    kept: set[str] = set()
+    for label in "abc":
+        log.append(Bank.order(label, key="k"))
+        log.start(pay=1)
+        kept.add(fail_with_on_failure(log, label))
+    log.append(RetryTasks([min(kept)]))
+    find = TaskStore.find
+    read: set[str] = set()
+
+    def noting_find(store: TaskStore, id: str) -> Any:
+        read.add(id)
+        return find(store, id)
+
+    monkeypatch.setattr(TaskStore, "find", noting_find)
+    log.append(Bank.order("d", key="k"))
+    log.append(Bank.revoke("k"))
+    assert len(read) == 1
+    assert read.isdisjoint(kept)
+
+
+def test_on_failure_passes_on_arguments_beyond_the_limit_on_values() -> None:
+    def report(error: str, ids: list[int]) -> Any:
+        return Mailer.record(ids)
+
+    @task(attempts=1, on_failure=report)
+    async def send(run: TaskRun, ids: list[int]) -> None:
+        raise Rejected("no")
+
+    class Mailer(Machine, name="mailer", tasks=[send]):
+        unsent: int = 0
+
+        @command
+        def start(self) -> None:
+            send.enqueue([0] * (MAX_VALUES + 1))
+
+        @command
+        def record(self, ids: list[int]) -> None:
+            self.unsent = len(ids)
+
+    mailer = MachineHarness(Mailer)
+    mailer.execute(Mailer.start())
+    with pytest.raises(Rejected):
+        mailer.run_tasks()
+    assert mailer.machine.unsent == MAX_VALUES + 1
 
 
 def note_failure(error: str) -> Any:
