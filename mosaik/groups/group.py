@@ -319,7 +319,8 @@ class Group(Generic[C, Q, R]):
         The command is not committed at that point and can be lost if the leader fails first. It is
         not retried. Use `execute` when you need to know that it was applied, or that the machine rejected it.
 
-        Behind an unfinished `execute` of this node, it waits and is retried as that is, to keep the order.
+        Behind an unfinished `execute` of this node, it is retried like that call, to keep the order, and
+        returns once it is applied. It raises no rejection even then.
 
         Args:
             command: A value of the state machine's command type.
