@@ -20,8 +20,12 @@ def module_files() -> Iterator[str]:
         with suppress(AttributeError):
             # `getattr` would make a lazy module load itself.
             path = object.__getattribute__(module, "__file__")
-            has_standard_name = name.partition(".")[0] in sys.stdlib_module_names
-            if isinstance(path, str) and not (
-                has_standard_name and path.startswith(_STANDARD_LIBRARY)
-            ):
+            if isinstance(path, str) and not is_standard_module(name, path):
                 yield path
+
+
+def is_standard_module(name: str, path: str) -> bool:
+    """Return True if a module is part of the interpreter, which is updated apart from the application."""
+    package = name.partition(".")[0]
+    is_standard = package in sys.stdlib_module_names or package.startswith("_sysconfigdata")
+    return is_standard and path.startswith(_STANDARD_LIBRARY)

@@ -20,11 +20,11 @@ _interrupt: Final = lifecycle.interrupt
 _finish: Final = lifecycle.finish
 
 
-def _drop(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) -> None:
+def _drop(store: TaskStore, task: TaskState, now_ms: int, **options: bool) -> None:
     if task.place % 2:  # The others are repeated, as the run expects of some.
         _finish(store, task, now_ms)
     else:
-        _interrupt(store, task, now_ms, is_lost=is_lost)
+        _interrupt(store, task, now_ms, **options)
 
 
 def _finish_unless_retried(

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final, NoReturn
 
-from mosaik._util.application import module_files
+from mosaik._util.application import is_standard_module, module_files
 from mosaik._util.code_files import Release, digest_of, stamp_of
 
 
@@ -34,9 +34,8 @@ class ImportGuard:
             if not self._is_covered(name, path):
                 return get_code(loader, name)
             if self._is_untouched(path):
-                with suppress(
-                    Exception
-                ):  # Compiling it again raises the error, if that is its own.
+                # If the source itself is at fault, compiling it below raises the error again.
+                with suppress(Exception):
                     code = get_code(loader, name)
                     if self._is_untouched(path):
                         return code
@@ -81,6 +80,8 @@ class ImportGuard:
             self._refuse(path)
 
     def _is_covered(self, name: str, path: str) -> bool:
+        if is_standard_module(name, path):
+            return False
         stem = name.replace(".", os.sep)
         return path in self._release.files or any(
             path.startswith((f"{root}{stem}.", f"{root}{stem}{os.sep}"))

@@ -23,9 +23,8 @@ class WaitingFunctions:
         self._files: Final = files
         self._on_resumed: Final = on_resumed
         self._watching: asyncio.Task[None] | None = None
-        if (
-            files is not None
-        ):  # Read the release now. By the first run, another may be in its place.
+        if files is not None:
+            # Read the release now. By the first run, another may be in its place.
             self._reading = asyncio.create_task(run_in_thread(files.release), name="mosaik release")
 
     def add(self, name: str, path: str) -> None:

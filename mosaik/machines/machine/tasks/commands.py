@@ -146,15 +146,19 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
 
 
 class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
-    """A leader gives up a run, because it is closing, or the run's process needs another release."""
+    """A leader gives up a run, because it is closing, or the run's process needs another release.
+
+    `is_in_doubt` is False if the function was not called.
+    """
 
     id: str
     run: int
+    is_in_doubt: bool = True
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
             return 0
-        lifecycle.interrupt(store, task, now_ms, is_lost=False)
+        lifecycle.interrupt(store, task, now_ms, is_lost=False, is_in_doubt=self.is_in_doubt)
         return 1
 
 

@@ -125,7 +125,7 @@ def requested_changes(
 def _cancel_all(store: TaskStore, tasks: list[TaskState]) -> None:
     # The last comes first, because the removal of a task changes its successor in a queue.
     for task in reversed(tasks):
-        if not task.owes_command:  # Otherwise it is too late, and the machine must learn of that.
+        if not task.has_returned:  # Otherwise it is too late, and the machine must learn of that.
             cancel(store, task, task.due_ms)
 
 
@@ -337,10 +337,12 @@ def keep_command(store: TaskStore, task: TaskState, command: bytes) -> TaskState
     return store.keep_command(task, command)
 
 
-def interrupt(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) -> None:
-    """End a run whose leader is gone."""
+def interrupt(
+    store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool, is_in_doubt: bool = True
+) -> None:
+    """End a run whose leader is gone, or has given it up. Unless `is_in_doubt`, it has had no effect."""
     lost_runs = task.lost_runs + is_lost
-    task = msgspec.structs.replace(task, is_in_doubt=True)
+    task = msgspec.structs.replace(task, is_in_doubt=task.is_in_doubt or is_in_doubt)
     if task.phase is Phase.CANCELLING:
         finish(store, task, now_ms)
     elif lost_runs < SUSPECT_RUNS:

@@ -36,8 +36,8 @@ class TaskRun:
     Attributes:
         id: The task's id, a UUID. It is the same in every run, also after a restore, and no other task
             has it. Give it to the receiver as an idempotency key. Each period of a periodic task has its own.
-        attempt: The number of this run, from 1. It also counts the runs that a change of leader has
-            interrupted, so it can exceed ``attempts``.
+        attempt: The number of this run, from 1. It also counts the runs that a change of leader or a
+            deploy has interrupted, so it can exceed ``attempts``.
         scheduled_at: The instant that the task is for, which is when it was first due. It is the same in
             every run. Its zone is that of ``cron``, or UTC. A run that makes up for several has the earliest.
         is_cancelled: True once the run should stop: it was cancelled or has timed out, or this node no

@@ -7,6 +7,7 @@ import py_compile
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
+from importlib.machinery import ExtensionFileLoader, SourceFileLoader
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,10 +15,12 @@ import pytest
 import pytest_asyncio
 
 from mosaik import ConsensusConfig, Group, GroupKey, Network
-from mosaik._util.code_files import CodeFiles
+from mosaik._util.code_files import Baseline, CodeFiles, Release
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.processes import waiting
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.processes import imports, waiting
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.testing import MachineHarness
 from tests.planting import Change, edits
 from tests.platforms import needs_posix
@@ -68,6 +71,7 @@ class Application:
         self.current = root / "current"
         self.group: Group[Any, Any, Any]
         self.shop: Any
+        self.machine: Any
         for name, files in {
             "old": OLD,
             "new": OLD | {"late_helper.py": "WORD = 'new'"},
@@ -121,7 +125,8 @@ async def app(files: Application) -> AsyncIterator[Application]:
     )
     async with Network("shop") as network:
         builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
-        async with builder.with_state_machine(files.shop()).join() as files.group:
+        files.machine = files.shop()
+        async with builder.with_state_machine(files.machine).join() as files.group:
             await files.group.when().online()
             await asyncio.gather(
                 *(it for it in asyncio.all_tasks() if it.get_name() == "mosaik release")
@@ -197,6 +202,28 @@ async def test_library_that_nothing_has_read_differs_once_it_is_written(app: App
     (app.root / "libraries/late_library.py").write_text("WORD = 'new'")
     assert await app.order("late_library") == []
     assert "late_library.py" in await app.problem()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("change", "has_begun"), [(break_machine, False), (edit_helper, True)])
+async def test_waiting_task_is_in_doubt_only_if_its_function_has_begun(
+    app: Application, change: Callable[[Application], None], has_begun: bool
+) -> None:
+    change(app)
+    await app.order("late_helper")
+    runner = runner_of(app.machine)
+    assert runner is not None
+    assert [it.is_in_doubt for it in TaskStore(runner.rows).all()] == [has_begun]
+
+
+def test_update_of_the_standard_library_holds_up_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SourceFileLoader, "get_code", SourceFileLoader.get_code)
+    monkeypatch.setattr(ExtensionFileLoader, "create_module", ExtensionFileLoader.create_module)
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
+    monkeypatch.setattr(imports, "module_files", tuple)
+    root = os.path.dirname(os.__file__) + os.sep
+    imports.ImportGuard(Release(Baseline(0, {root: 0}), {}), pytest.fail).install()
+    assert SourceFileLoader("colorsys", f"{root}colorsys.py").get_code("colorsys")
 
 
 @pytest.mark.slow

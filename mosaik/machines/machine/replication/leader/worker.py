@@ -74,6 +74,12 @@ class _Run:
     timer: asyncio.TimerHandle | None = None
     outcome: TaskCommand | None = None
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_RETRY, _LONGEST_RETRY))
+    #: True once its function may have been called.
+    has_begun: bool = False
+
+    def hand_over(self) -> HandOverRun:
+        task = self.execution.task
+        return HandOverRun(task.id, task.runs, is_in_doubt=self.has_begun)
 
 
 @dataclass(slots=True)
@@ -170,7 +176,7 @@ class TaskWorker:
         for id, run in self._runs.items():
             task = store.find(id) if isinstance(run.outcome, FinishRun) else None
             if task is not None and task.has_returned:
-                self._conclude(run, HandOverRun(id, task.runs))
+                self._conclude(run, run.hand_over())
 
     def _is_in_lull(self, core: Consensus) -> bool:
         """Return True if nothing has changed or become due. Tasks that wait thus cost a turn no search."""
@@ -250,6 +256,7 @@ class TaskWorker:
         """Wait until a run may call its function. Its timeout counts from then."""
         await self._pacer.wait_for_turn()
         run = self._runs[id]
+        run.has_begun = True
         timeout = run.execution.method.options.timeout
         run.timer = self._later(timeout, partial(self._on_timeout, run))
         durations = self._port.activity.task_durations[run.execution.task.name]
@@ -299,14 +306,14 @@ class TaskWorker:
             template = "%s: task %s waits until %s is deployed or restored"
             log.warning(template, self._port.name, task.name, path)
         self._waiting.add(task.name, path)
-        self._conclude(run, HandOverRun(task.id, task.runs))
+        self._conclude(run, run.hand_over())
 
     def _conclude(self, run: _Run, outcome: TaskCommand) -> None:
         if isinstance(outcome, FailRun):
             is_verdict = outcome.has_returned or isinstance(run.execution.error, Rejected | Retry)
             if self._is_closing and not is_verdict:
                 # The application may have closed what the function uses.
-                outcome = HandOverRun(outcome.id, outcome.run)
+                outcome = run.hand_over()
             elif not run.execution.is_cancelled:
                 self._log_failure(run.execution, outcome)
         run.outcome = outcome
@@ -405,7 +412,7 @@ class TaskWorker:
                         "%s: task %s is interrupted after task_grace_period, and will run again"
                     )
                     log.warning(template, self._port.name, task.name)
-                self._conclude(run, HandOverRun(task.id, task.runs))
+                self._conclude(run, run.hand_over())
         await self.wait_until_idle(HANDOVER_TIMEOUT)
 
     async def wait_until_idle(self, timeout: float) -> None:
