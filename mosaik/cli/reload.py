@@ -59,8 +59,15 @@ def reload(
     except ConfigError as error:
         result = Result(Outcome.FAILED, str(error))
     else:
-        home = home_of(config.network.data_dir, find_config(config_file))
+        found = find_config(config_file)
+        home = home_of(config.network.data_dir, found)
         result = ask_node(home, timeout or _TIMEOUT + (config.consensus.task_grace_period or 0))
+        if result.outcome is Outcome.NO_NODE and not (found or config.network.data_dir):
+            result = Result(
+                Outcome.NO_NODE,
+                f"no node was found, because {home} has no mosaik.toml; pass the node's file with "
+                "--config or in MOSAIK_CONFIG, or its --data-dir",
+            )
     if as_json or result.is_success:
         print_result(result, result.message, as_json=as_json)
     else:

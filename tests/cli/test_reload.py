@@ -318,6 +318,14 @@ def test_main_restores_the_handlers_of_its_caller() -> None:
     assert list(map(signal.getsignal, signums)) == before
 
 
+def test_reload_without_settings_says_that_it_found_no_configuration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert main(["reload", "--json"]) == 3
+    assert "has no mosaik.toml" in json.loads(capsys.readouterr().out)["message"]
+
+
 #: Each host is a directory.
 REMOTE = """
 ssh() { (cd "../$1" && shift && sh -c "$*"); }
@@ -362,6 +370,13 @@ def test_guides_rollout_deploys_to_all_hosts_or_stops_at_the_first_refusal(tmp_p
         assert re.search("would refuse the new code: .*total", refused.stderr)
         assert [(host.root / "shop.py").read_text() == SHOP for host in hosts] == [0, 1, 1]
 
+        (release / "api.py").write_text("import missing")
+        broken = roll_out(SHOP + "    note: str = ''\n")
+        assert broken.returncode == 1
+        assert "No module named 'missing'" in broken.stderr
+        assert "deployed" not in broken.stdout
+
+        (release / "api.py").write_text("")
         deployed = roll_out(SHOP + "    note: str = ''\n")
         assert deployed.returncode == 0, deployed.stdout + deployed.stderr
         assert deployed.stdout.count("the new code is deployed") == 3
