@@ -70,17 +70,28 @@ def connect(name: str, timeout: float, *, owned: Path | None) -> socket.socket:
     Raises:
         ConnectionRefusedError: No process listens. It may also be `FileNotFoundError`.
         PermissionError: The process belongs to another user.
+        BlockingIOError: Its queue has been full for ``timeout`` seconds.
     """
     connection, address = _new_socket(), _address(name)
     try:
-        connection.settimeout(timeout)
-        connection.connect(address)
+        _connect_in_turn(connection, address, timeout)
         user = _user_of(connection) if _IS_ABSTRACT else os.lstat(address).st_uid
         _require_trusted(user, owned)
     except OSError:
         connection.close()
         raise
     return connection
+
+
+def _connect_in_turn(connection: socket.socket, address: str, timeout: float) -> None:
+    if sys.platform == "linux":  # Only a blocking socket waits for room in the listener's queue.
+        timeval = struct.pack("ll", *divmod(round(timeout * 1_000_000), 1_000_000))
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeval)
+        connection.setblocking(True)
+    else:
+        connection.settimeout(timeout)
+    connection.connect(address)
+    connection.settimeout(timeout)
 
 
 def is_permitted(accepted: socket.socket) -> bool:

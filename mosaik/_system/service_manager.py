@@ -1,7 +1,9 @@
 """What a process tells systemd: its state, as in sd_notify(3), and the priority of its log lines.
 
 Without systemd's variables in the environment, all of this does nothing. A thread extends the timeouts,
-because an import or the application's ``setup`` occupies the main thread for as long as it takes.
+because an import or the application's ``setup`` occupies the main thread for as long as it takes. No
+limit could tell a hang from a large store, which would then be killed at each start. So the log tells of a
+long wait, and a stop ends the extensions.
 
 This module is imported before the slow ones, so that it can extend the timeout for them.
 """
@@ -11,12 +13,15 @@ import socket
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
+from itertools import count
 from threading import Event, Thread
 from typing import Final
 
 #: Seconds between two extensions of the timeout, and the seconds for which each asks.
 _EXTENSION_INTERVAL: Final = 5.0
 _EXTENSION: Final = 60
+#: The number of extensions between two warnings.
+_EXTENSIONS_PER_WARNING: Final = 12
 #: Seconds for which a message waits if the manager's queue is full.
 _SEND_TIMEOUT: Final = 5.0
 #: syslog's priority for each level of `logging`, from CRITICAL to INFO. All below is 7.
@@ -30,13 +35,15 @@ class _ServiceManager:
     def __init__(self) -> None:
         self._address = ""
         self._has_started = Event()
+        self._is_stopping = False
 
     @contextmanager
     def attached(self) -> Generator[None]:
         """Take ``NOTIFY_SOCKET`` away from child processes, and extend the timeout until `ready`."""
         address = os.environ.pop("NOTIFY_SOCKET", "")
         self._address = "\0" + address[1:] if address.startswith("@") else address
-        self._has_started = self._extend_timeout()
+        self._is_stopping = False
+        self._has_started = self._extend_timeout("start")
         try:
             yield
         finally:
@@ -48,26 +55,32 @@ class _ServiceManager:
         self._has_started.set()
         self._send("READY=1")
 
+    def stopping(self) -> None:
+        """Extend no further timeout. The manager would apply that to the stop, and never kill."""
+        self._is_stopping = True
+
     @contextmanager
-    def extending_timeout(self) -> Generator[None]:
-        """Keep the manager waiting for as long as the block takes."""
-        is_done = self._extend_timeout()
+    def extending_timeout(self, activity: str) -> Generator[None]:
+        """Keep the manager waiting for as long as the block takes. ``activity`` names it in the log."""
+        is_done = self._extend_timeout(activity)
         try:
             yield
         finally:
             is_done.set()
 
-    def _extend_timeout(self) -> Event:
+    def _extend_timeout(self, activity: str) -> Event:
         """Return the event that ends the extensions."""
         is_done = Event()
 
         def extend() -> None:
-            while True:
+            for extensions in count(1):
                 self._send(f"EXTEND_TIMEOUT_USEC={_EXTENSION * 1_000_000}")
-                if is_done.wait(_EXTENSION_INTERVAL):
+                if is_done.wait(_EXTENSION_INTERVAL) or self._is_stopping:
                     return
+                if extensions % _EXTENSIONS_PER_WARNING == 0:
+                    _warn_of_wait(activity, extensions * _EXTENSION_INTERVAL)
 
-        if self._address:
+        if self._address and not self._is_stopping:
             Thread(target=extend, name="mosaik-notify", daemon=True).start()
         return is_done
 
@@ -81,6 +94,17 @@ class _ServiceManager:
 
 
 service_manager: Final = _ServiceManager()
+
+
+def _warn_of_wait(activity: str, seconds: float) -> None:
+    import logging  # Slow to import.
+
+    logging.getLogger("mosaik.node").warning(
+        "the node has not finished its %s after %g s, and systemd keeps waiting; if it hangs, "
+        "restart the service",
+        activity,
+        seconds,
+    )
 
 
 def is_journal() -> bool:

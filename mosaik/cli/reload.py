@@ -11,7 +11,6 @@ from mosaik._system import local_socket
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.config import find_config, load_config
 from mosaik.cli.node.reloads import (
-    DENIED,
     MAX_RESULT,
     REQUEST,
     Outcome,
@@ -88,7 +87,13 @@ def ask_node(home: Path, timeout: float) -> Result:
             "--data-dir",
         )
     except PermissionError as error:
-        return DENIED.despite([str(error)])
+        return Result(
+            Outcome.DENIED,
+            f"{error}; run this command as the node's user. If the node has another user, a "
+            "stranger has taken the name of its socket; send the node SIGHUP instead",
+        )
+    except OSError as error:
+        return Result(Outcome.FAILED, f"cannot reach the node: {error}; send it SIGHUP instead")
     with connection, connection.makefile("rb") as answer:
         with suppress(OSError):  # A node that denies the request does not wait for it.
             connection.sendall(REQUEST)

@@ -87,6 +87,14 @@ signal.signal(signal.SIGHUP, lambda *_: pathlib.Path("reloaded").touch())
 time.sleep(600)
 """
 WITH_SERVER = ("--", sys.executable, "-c", SERVER)
+#: A program that runs on after SIGINT, as a shell or a debugger does.
+STUBBORN = """
+import pathlib, signal, time
+signal.signal(signal.SIGHUP, lambda *_: pathlib.Path("reloaded").touch())
+signal.signal(signal.SIGINT, lambda *_: pathlib.Path("survived").touch())
+pathlib.Path("listens").touch()
+time.sleep(600)
+"""
 
 
 class Service:
@@ -134,6 +142,20 @@ class Service:
 
     def becomes_ready(self) -> bool:
         return "READY=1" in iter(self.next_message, "")
+
+    def falls_silent(self) -> bool:
+        """Return True if no further notifications come than those that may be under way."""
+        self._manager.setblocking(False)
+        with suppress(BlockingIOError):
+            while True:
+                self._manager.recv(4096)
+        self._manager.settimeout(2)
+        try:
+            for _ in range(3):
+                self._manager.recv(4096)
+        except TimeoutError:
+            return True
+        return False
 
     def pass_gate_after_extensions(self) -> None:
         until((self.root / "gate").exists, TIMEOUT)
@@ -272,6 +294,8 @@ def test_reload_fails_if_sighup_kills_the_command(service: Service) -> None:
     until((service.root / "inherited").exists, TIMEOUT)
     result = ask_node(service.root / "data", TIMEOUT)
     assert (result.outcome, "does not handle SIGHUP" in result.message) == (Outcome.FAILED, True)
+    # systemd would take a death by SIGHUP for success, and not restart the node.
+    assert service.process.wait(TIMEOUT) == 128 + signal.SIGHUP
 
 
 #: Logs an exception, and then lets one escape from a command.
@@ -391,3 +415,54 @@ def test_sigterm_that_was_blocked_before_python_started_stops_the_node(service: 
     service.start(program=["-c", program])
     assert not service.becomes_ready()
     assert (service.process.returncode, service.log) == (0, "")
+
+
+@pytest.mark.slow
+def test_sigterm_ends_an_import_of_the_machine_that_hangs(service: Service) -> None:
+    (service.root / "shop.py").write_text(SHOP + GATE)
+    service.start()
+    until((service.root / "gate").exists, TIMEOUT)
+    assert service.stop() == 0
+    assert not (service.root / "data").exists()
+
+
+@pytest.mark.slow
+def test_start_that_hangs_is_logged_and_does_not_extend_the_timeout_of_a_stop(
+    service: Service,
+) -> None:
+    (service.root / "shop.py").write_text(SHOP + GATE)
+    stubborn = STUBBORN.replace("SIGINT", "SIGTERM")
+    service.start("--", sys.executable, "-c", stubborn, program=["-c", HASTY])
+    until((service.root / "listens").exists, TIMEOUT)
+    until(lambda: service.next_message() and "has not finished" in service.log, TIMEOUT)
+    service.process.terminate()
+    until((service.root / "survived").exists, TIMEOUT)
+    assert service.falls_silent()
+
+
+@pytest.mark.slow
+def test_command_that_has_survived_sigint_gets_later_deploys(service: Service) -> None:
+    brief = "from mosaik.cli.node.host import supervisor; supervisor._INTERRUPT_TIMEOUT = 0.5"
+    service.start("--", sys.executable, "-c", STUBBORN, program=["-c", brief + HASTY])
+    assert service.becomes_ready()
+    until((service.root / "listens").exists, TIMEOUT)
+    service.process.send_signal(signal.SIGINT)
+    until((service.root / "survived").exists, TIMEOUT)
+    assert service.reload() == 0
+    until((service.root / "reloaded").exists, TIMEOUT)
+
+
+@pytest.mark.slow
+@needs_linux("/proc")
+def test_reload_fails_if_a_later_refusal_keeps_sighup_from_the_command(service: Service) -> None:
+    service.start(*WITH_SERVER)
+    assert service.becomes_ready()
+    until((service.root / "inherited").exists, TIMEOUT)
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(ask_node, service.root / "data", TIMEOUT)
+        until(lambda: "code is unchanged" in service.log, TIMEOUT)  # It now waits for the handler.
+        (service.root / "shop.py").write_text("raise ValueError('a typo')")
+        service.process.send_signal(signal.SIGHUP)
+        (service.root / "handle").touch()
+        assert first.result().outcome is Outcome.REFUSED
+    assert not (service.root / "reloaded").exists()

@@ -100,8 +100,12 @@ class SignalControls(Controls):
 
     def listen(self) -> None:
         loop = asyncio.get_running_loop()
-        on_signals(loop, STOP_SIGNALS, self.stop.set)
+        on_signals(loop, STOP_SIGNALS, self._on_stop_signal)
         on_hangup(loop, reload=self.reloads.request, end=self._end_with_terminal)
+
+    def _on_stop_signal(self) -> None:
+        service_manager.stopping()
+        self.stop.set()
 
     def _end_with_terminal(self) -> None:
         if not self.stop.is_set():

@@ -123,16 +123,24 @@ class Reloads:
         self._is_explicit |= is_explicit
         self._requested.set()
 
-    def listen(self) -> None:
-        """Try to listen. The data directory may not exist yet, or a predecessor may have the name."""
+    def listen(self) -> OSError | None:
+        """Try to listen, and return why not.
+
+        The data directory may not exist yet, or a predecessor may have the name.
+        """
         if self._listener is None and local_socket.HAS_LOCAL_SOCKETS:
             try:
                 self._listener = local_socket.listen(socket_name(self._home))
             except OSError as error:
-                _logger.debug("cannot listen for `mosaik reload` yet: %s", error)
+                return error
+        return None
 
-    async def serve(self, reload: Callable[[bool], Awaitable[Result]]) -> None:
-        """Carry out the requests until cancelled. ``reload`` is told whether one was explicit."""
+    async def serve(self, reload: Callable[[bool], Awaitable[Result | None]]) -> None:
+        """Carry out the requests until cancelled.
+
+        ``reload`` is told whether one was explicit. If another `is_requested`, it may return None, and
+        its callers then get the result of that one.
+        """
         accepting = asyncio.create_task(self._accept())
         try:
             while True:
@@ -140,16 +148,26 @@ class Reloads:
                 self._requested.clear()
                 callers, self._callers = self._callers, []
                 is_explicit, self._is_explicit = self._is_explicit, False
-                with service_manager.extending_timeout():
+                with service_manager.extending_timeout("reload"):
                     result = await reload(is_explicit)
-                for caller in callers:
-                    caller.set_result(result)
+                if result is None:
+                    self._callers += callers
+                else:
+                    for caller in callers:
+                        caller.set_result(result)
         finally:
             accepting.cancel()
             await asyncio.wait([accepting])
             self._close()  # The next node needs the name as soon as it has the data directory.
 
     async def _accept(self) -> None:
+        if error := self.listen():
+            _logger.warning(
+                "`mosaik reload` cannot reach this node while it cannot listen for %s: %s. Give "
+                "each node a data_dir of its own, or send SIGHUP instead",
+                self._home,
+                error,
+            )
         while self._listener is None:
             await asyncio.sleep(_RETRY_DELAY)
             self.listen()
@@ -163,6 +181,8 @@ class Reloads:
                 else:
                     track_socket(connection.fileno())
                     answers.create_task(self._answer(connection))
+                    # Any user can keep the queue full, and `sock_accept` then never yields.
+                    await asyncio.sleep(0)
 
     async def _answer(self, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()

@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -130,3 +131,51 @@ async def test_socket_file_is_private_and_replaces_only_an_abandoned_one(
         node.serving.cancel()
         await asyncio.wait([node.serving])
     assert not path.exists()
+
+
+def fill_queue(name: str) -> None:
+    with suppress(BlockingIOError):
+        while True:
+            with socket.socket(socket.AF_UNIX) as caller:
+                caller.setblocking(False)
+                caller.connect(f"\0{name}")
+
+
+@needs_linux("abstract sockets")
+async def test_flood_of_connections_takes_few_descriptors_at_a_time(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counts: list[int] = []
+
+    def deny(_: socket.socket) -> bool:
+        counts.append(len(os.listdir("/proc/self/fd")))
+        return False
+
+    monkeypatch.setattr(local_socket, "is_permitted", deny)
+    before = len(os.listdir("/proc/self/fd"))
+    fill_queue(socket_name(node.home))
+    await until(lambda: len(counts) > 100, TIMEOUT)
+    assert max(counts) < before + 10
+
+
+@needs_linux("abstract sockets")
+def test_caller_reports_a_queue_that_stays_full(tmp_path: Path) -> None:
+    with local_socket.listen(socket_name(tmp_path)):
+        fill_queue(socket_name(tmp_path))
+        assert ask_node(tmp_path, 0.05).outcome is Outcome.FAILED
+
+
+async def test_node_whose_name_is_taken_warns_and_listens_once_it_is_free(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = Node(tmp_path.resolve())
+    squatter = local_socket.listen(socket_name(node.home))
+    with squatter, node.reloads:
+        node.start()
+        await until(lambda: "cannot reach this node" in caplog.text, TIMEOUT)
+        local_socket.close(squatter)
+        await until(lambda: node.reloads._listener is not None, TIMEOUT)  # pyright: ignore[reportPrivateUsage]
+        node.results.put_nowait(DEPLOYED)
+        assert await node.ask() == DEPLOYED
+        node.serving.cancel()
+        await asyncio.wait([node.serving])

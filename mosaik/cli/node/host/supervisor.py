@@ -21,8 +21,8 @@ A deploy has four steps, and only one deploy runs at a time:
    that runs, and the time for its imports is no downtime.
 4. The command gets SIGHUP, unless an edit has caused the deploy. A development server notices edits
    itself, and would die of the signal. If another deploy is waiting, the signal waits for that one,
-   because the workers would load its files before they have been checked. It also waits for a command that
-   has just started and has no handler yet.
+   because the workers would load its files before they have been checked. So do the callers of
+   ``mosaik reload``. The signal also waits for a command that has just started and has no handler yet.
 
 No deploy begins before the first member has opened its stores. `mosaik.cli.node.reloads` queues the requests.
 """
@@ -30,6 +30,7 @@ No deploy begins before the first member has opened its stores. `mosaik.cli.node
 import asyncio
 import logging
 import os
+import signal
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -73,6 +74,8 @@ _ONLINE_TIMEOUT: Final = 60.0
 _STOP_TIMEOUT: Final = 30.0
 #: Seconds for which a command may act on the SIGHUP of a closed terminal, before it gets SIGTERM.
 _HANGUP_TIMEOUT: Final = 3.0
+#: Seconds for which a deploy waits to see whether SIGINT ends the command. A shell or a debugger runs on.
+_INTERRUPT_TIMEOUT: Final = 10.0
 #: Seconds from its start in which a command may install a handler for SIGHUP, and between two looks.
 _HANDLER_TIMEOUT: Final = 30.0
 _HANDLER_INTERVAL: Final = 0.1
@@ -174,12 +177,19 @@ class _Supervisor:
         self._member_ended: Final = asyncio.Event()
         self._terminal_closed: Final = asyncio.Event()
         self._reloads: Final = reloads
-        #: Whether the command gets SIGHUP after the next deploy.
-        self._owes_hangup = False
+        #: The result of a deploy whose SIGHUP waits for the next one.
+        self._postponed: Result | None = None
+        self._has_sent_hangup = False
         self._started_at: Final = time.monotonic()
-        self._is_stopping = False
-        #: The signal that has killed the command, unless the member's end has caused that.
+        self._is_terminated = False
+        #: The time of the last SIGINT, unless the command is known to have survived it.
+        self._interrupted_at: float | None = None
+        #: The signal that has killed the command, unless the member's end or a deploy has caused that.
         self.fatal_signal: int | None = None
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._is_terminated or self._interrupted_at is not None
 
     async def run(self, command: Sequence[str], environ: Mapping[str, str]) -> int:
         adopt_orphans()
@@ -219,7 +229,9 @@ class _Supervisor:
             return status or Exit.FAILED
         if not self._command.exited.done():
             await self._hang_up()
-        self.fatal_signal = self._command.fatal_signal
+        # systemd takes a death by SIGHUP for success, so a deploy would leave the node down.
+        if not (self._has_sent_hangup and self._command.fatal_signal in HANGUP_SIGNALS):
+            self.fatal_signal = self._command.fatal_signal
         _logger.info("the command has ended with status %d", self._command.exited.result())
         await self._command.terminate(_STOP_TIMEOUT)  # A shell may have left the server running.
         if self._is_stopping:
@@ -238,8 +250,19 @@ class _Supervisor:
     def _on_signal(self, signum: int) -> None:
         # A script's background job ignores the Ctrl-C that is meant for the foreground.
         if signum in STOP_SIGNALS and signum not in at_start().ignored_signals:
-            self._is_stopping = True
+            if signum == signal.SIGINT:
+                self._interrupted_at = time.monotonic()
+            else:
+                self._is_terminated = True
+                service_manager.stopping()
         self._command.forward(signum)
+
+    async def _outlast_interrupt(self) -> None:
+        """Return once the command has survived its last SIGINT. Its exit cancels this call."""
+        while (interrupted_at := self._interrupted_at) is not None:
+            await asyncio.sleep(interrupted_at + _INTERRUPT_TIMEOUT - time.monotonic())
+            if self._interrupted_at == interrupted_at:
+                self._interrupted_at = None
 
     def _start_member(self, launch: Launch) -> MemberProcess:
         member = MemberProcess(launch, on_edit=partial(self._reloads.request, is_explicit=False))
@@ -263,19 +286,24 @@ class _Supervisor:
             await self._reloads.serve(self._deploy)
         await asyncio.Event().wait()  # The member's exit ends the node.
 
-    async def _deploy(self, is_explicit: bool) -> Result:
-        hangs_up, self._owes_hangup = is_explicit or self._owes_hangup, False
+    async def _deploy(self, is_explicit: bool) -> Result | None:
+        """Return the result, or None if it depends on the next deploy."""
+        postponed, self._postponed = self._postponed, None
+        await self._outlast_interrupt()
         answer = await self._reload_member()
         problems = self._member.problems
         if answer is None or self._is_stopping:
             return _STOPPING
         if answer is Notice.UNCHANGED:
             _logger.info("%s", UNCHANGED.message, extra={"event": "deploy_unchanged"})
-            result = UNCHANGED
+            result = postponed or UNCHANGED
         else:
             result = await self._replace_member()
-        if hangs_up and (result.is_success or result.outcome is Outcome.OFFLINE):
-            problems = problems + await self._reload_command()
+        if (is_explicit or postponed) and (result.is_success or result.outcome is Outcome.OFFLINE):
+            if (more := await self._reload_command()) is None:
+                self._postponed = result
+                return None
+            problems = problems + more
         return result.despite(problems)
 
     async def _replace_member(self) -> Result:
@@ -302,8 +330,8 @@ class _Supervisor:
         _logger.info("%s", message, extra={"event": "deployed"})
         return Result(Outcome.DEPLOYED, message)
 
-    async def _reload_command(self) -> list[str]:
-        """Send the command SIGHUP, now or after the next deploy. Return what has gone wrong."""
+    async def _reload_command(self) -> list[str] | None:
+        """Send the command SIGHUP, and return what has gone wrong. Return None if another deploy waits."""
         hangup, deadline = HANGUP_SIGNALS[0], self._started_at + _HANDLER_TIMEOUT
         while is_fatal := await run_in_thread(is_killed_by, self._command.process.pid, hangup):
             if time.monotonic() >= deadline:
@@ -312,9 +340,9 @@ class _Supervisor:
         if self._is_stopping:
             return [_STOPPING.message]
         if self._reloads.is_requested:
-            self._owes_hangup = True
-        else:
-            self._command.send_signal(hangup)
+            return None
+        self._has_sent_hangup = True
+        self._command.send_signal(hangup)
         if is_fatal:
             return ["the command does not handle SIGHUP, so the node ends; deploy it by a restart"]
         return []
