@@ -82,7 +82,7 @@ class CodeFiles:
         directory: The working directory, with the links by which it was entered, if the process follows them.
     """
 
-    #: The instance of a process that deploys new files. Elsewhere, each machine has its own.
+    #: The instance of a process that can be reloaded. Elsewhere, each machine has its own.
     of_process: ClassVar["CodeFiles | None"] = None
 
     def __init__(self, directory: str = "") -> None:

@@ -466,3 +466,42 @@ def test_reload_fails_if_a_later_refusal_keeps_sighup_from_the_command(service: 
         (service.root / "handle").touch()
         assert first.result().outcome is Outcome.REFUSED
     assert not (service.root / "reloaded").exists()
+
+
+#: Only its task imports the module `helper`.
+WITH_TASK = """
+from mosaik import Machine, TaskRun, command, task
+
+@task(process=True)
+def work(run: TaskRun) -> None:
+    import helper
+
+class Shop(Machine, name="shop", tasks=[work]):
+    @command
+    def begin(self) -> None:
+        work.enqueue()
+"""
+BEGIN = """
+from mosaik.blocking import Client
+from shop import Shop
+
+with Client.from_config("mosaik.toml", machine=Shop()) as client:
+    client.execute(Shop.begin(), timeout=120)
+"""
+
+
+@pytest.mark.slow
+def test_reload_without_a_command_lets_tasks_import_files_that_nothing_has_imported(
+    service: Service,
+) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    network = f'[network]\nlisten = "{address}"\nbootstrap = ["{address}"]'
+    (service.root / "mosaik.toml").write_text(SOLE.replace("[network]", network))
+    (service.root / "shop.py").write_text(WITH_TASK)
+    (service.root / "helper.py").touch()
+    service.start()
+    until(lambda: "online" in service.log, TIMEOUT)
+    (service.root / "helper.py").write_text("open('imported', 'w').close()")
+    assert service.reload() == 0
+    subprocess.run([sys.executable, "-c", BEGIN], cwd=service.root, check=True)
+    until((service.root / "imported").exists, TIMEOUT)

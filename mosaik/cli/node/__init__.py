@@ -76,6 +76,7 @@ def node(
     gc.disable()  # `run_node` enables it when the groups are joined.
     click.get_current_context().call_on_close(gc.enable)
     from mosaik._system.processes import exit_with_parent
+    from mosaik._util.code_files import CodeFiles
     from mosaik.cli.config import find_config, load_config
     from mosaik.cli.node.controls import SignalControls
     from mosaik.cli.node.run import run_node
@@ -104,6 +105,7 @@ def node(
             gc.enable()
             return run_host(command, config_file, arguments, reloads=options["reload"])
         load = partial(load_config, config_file, arguments)
+        click.get_current_context().call_on_close(partial(setattr, CodeFiles, "of_process", None))
         controls = SignalControls(load, find_config(config_file))
         with controls.reloads:
             run_node(controls, events=options["events"], control=options["control"])

@@ -54,6 +54,7 @@ class Controls:
         self.load: Final = load
         self.config: Final = load()
         self.files: Final = CodeFiles(directory)
+        CodeFiles.of_process = self.files
         self.stop: Final = asyncio.Event()
         self.is_shutdown = True
         self.witness_files: WitnessFiles | None = None
@@ -122,6 +123,7 @@ class SignalControls(Controls):
         async def reload(_is_explicit: bool) -> Result:
             problems = await reload_keys()
             if (place := await run_in_thread(self.changed_code)) is None:
+                await run_in_thread(self.files.accept)
                 _logger.info("%s", UNCHANGED.message, extra={"event": "deploy_unchanged"})
                 return UNCHANGED.despite(problems)
             message = (

@@ -20,7 +20,7 @@ if __name__ == "__main__":  # The other imports take a while.
     gc.disable()  # `run_node` enables it when the groups are joined.
 
 from mosaik._system.stdin import open_stdin
-from mosaik._util.code_files import CodeFiles, Stamp
+from mosaik._util.code_files import Stamp
 from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.app import run_command
 from mosaik.cli.config import load_config
@@ -54,7 +54,6 @@ class _Supervised(Controls):
         self._launch: Final = launch
         self._notify: Final = notify
         self._reload_requested: Final = asyncio.Event()
-        CodeFiles.of_process = self.files
         self._may_start: Final = asyncio.Event()
         self._reading: asyncio.Task[None]
 
