@@ -102,5 +102,5 @@ def ask_node(home: Path, timeout: float) -> Result:
         except TimeoutError:
             problem = f"the reload has not ended within {timeout:g} s, and goes on"
         except (ConnectionError, msgspec.MsgspecError):
-            problem = "the node has ended during the reload"
+            problem = "the node or its command has ended during the reload"
     return Result(Outcome.UNKNOWN, f"{problem}; see the node's log and `mosaik status`")

@@ -298,6 +298,24 @@ def test_reload_fails_if_sighup_kills_the_command(service: Service) -> None:
     assert service.process.wait(TIMEOUT) == 128 + signal.SIGHUP
 
 
+#: A server that gives up soon after SIGHUP, as gunicorn does if its new workers cannot start.
+QUITTER = """
+import pathlib, signal, sys, time
+signal.signal(signal.SIGHUP, lambda *_: (time.sleep(0.5), sys.exit(3)))
+pathlib.Path("listens").touch()
+time.sleep(600)
+"""
+
+
+@pytest.mark.slow
+def test_reload_fails_if_the_command_exits_soon_after_sighup(service: Service) -> None:
+    service.start("--", sys.executable, "-c", QUITTER)
+    assert service.becomes_ready()
+    until((service.root / "listens").exists, TIMEOUT)
+    assert ask_node(service.root / "data", TIMEOUT).outcome is Outcome.UNKNOWN
+    assert service.process.wait(TIMEOUT) == 3
+
+
 #: Logs an exception, and then lets one escape from a command.
 TRACEBACKS = """
 import click, logging

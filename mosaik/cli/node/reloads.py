@@ -100,6 +100,8 @@ class Reloads:
         self._callers: list[asyncio.Future[Result]] = []
         #: Whether a request waits that came from outside, and not from ``--reload``.
         self._is_explicit = False
+        #: Whether ``mosaik reload`` waits for the outcome of the reload that runs.
+        self.is_awaited = False
 
     def __enter__(self) -> Self:
         self.listen()
@@ -148,6 +150,7 @@ class Reloads:
                 self._requested.clear()
                 callers, self._callers = self._callers, []
                 is_explicit, self._is_explicit = self._is_explicit, False
+                self.is_awaited = bool(callers)
                 with service_manager.extending_timeout("reload"):
                     result = await reload(is_explicit)
                 if result is None:

@@ -268,7 +268,7 @@ BACKGROUND_PROBLEMS: Final = {
     "code_changed": (
         "warning",
         "The files on disk differ from the code that {member} runs.",
-        "Run `mosaik reload` on its host. That deploys them, or says why they are refused.",
+        "Run `mosaik reload` on that member's host. That deploys them, or says why they are refused.",
     ),
 }
 

@@ -23,6 +23,7 @@ A deploy has four steps, and only one deploy runs at a time:
    itself, and would die of the signal. If another deploy is waiting, the signal waits for that one,
    because the workers would load its files before they have been checked. So do the callers of
    ``mosaik reload``. The signal also waits for a command that has just started and has no handler yet.
+   Those callers are answered once the command has survived the signal for a few seconds.
 
 No deploy begins before the first member has opened its stores. `mosaik.cli.node.reloads` queues the requests.
 """
@@ -79,6 +80,8 @@ _INTERRUPT_TIMEOUT: Final = 10.0
 #: Seconds from its start in which a command may install a handler for SIGHUP, and between two looks.
 _HANDLER_TIMEOUT: Final = 30.0
 _HANDLER_INTERVAL: Final = 0.1
+#: Seconds for which the command must survive SIGHUP. gunicorn exits if its new workers cannot start.
+_PROBATION: Final = 5.0
 #: Seconds between two searches for orphans that have exited.
 _REAP_INTERVAL: Final = 0.5
 
@@ -345,6 +348,10 @@ class _Supervisor:
         self._command.send_signal(hangup)
         if is_fatal:
             return ["the command does not handle SIGHUP, so the node ends; deploy it by a restart"]
+        if self._reloads.is_awaited:
+            await asyncio.sleep(
+                _PROBATION
+            )  # The command's exit cancels this, and fails the reload.
         return []
 
     async def _reload_member(self) -> Notice | None:
