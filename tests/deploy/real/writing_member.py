@@ -17,7 +17,7 @@ from typing import Final
 from zlib import crc32
 
 from mosaik import Consistency, Machine, Network, Table, command, query
-from mosaik.errors import GroupTerminated, UnexpectedStore
+from mosaik.errors import CorruptEntry, GroupTerminated, UnexpectedStore
 
 WRITERS: Final = 8
 #: In bytes: a part of a block, about one block, and several.
@@ -70,8 +70,8 @@ async def main() -> None:
         try:
             await group.when().online()
         except GroupTerminated as error:
-            if isinstance(error.__cause__, UnexpectedStore):
-                report({})  # The node has noticed that its log went back, and serves no row.
+            if isinstance(error.__cause__, UnexpectedStore | CorruptEntry):
+                report({})  # The node has noticed that its log has lost entries, and serves no row.
             raise
         found: dict[str, int] = {}
         last_key = ""
