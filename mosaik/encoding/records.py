@@ -359,7 +359,7 @@ def model_builder(cls: Any) -> Callable[[dict[str, Any], set[str], dict[str, Any
     new = cls.__new__
     # Pydantic's own method only fills four slots, and filling them here takes half the time.
     has_own_state = cls.__setstate__.__qualname__ != "BaseModel.__setstate__"
-    slots: Mapping[str, Any] = vars(sys.modules["pydantic.main"].BaseModel)
+    slots: Mapping[str, Any] = sys.modules["pydantic.main"].BaseModel.__dict__
     set_values, set_names, set_extra, set_private = (slots[it].__set__ for it in _MODEL_STATE)
 
     def build(values: dict[str, Any], fields_set: set[str], extra: dict[str, Any] | None) -> Any:

@@ -253,7 +253,8 @@ def gunicorn(container: Container) -> Generator[Service]:
 
 @pytest.fixture(params=["plain", "gunicorn"])
 def service(request: pytest.FixtureRequest) -> Service:
-    return request.getfixturevalue(request.param)
+    chosen: Service = request.getfixturevalue(request.param)
+    return chosen
 
 
 def start_and_write(service: Service) -> None:

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -126,11 +127,15 @@ def wait_for_runs(host: Host) -> None:
     until(lambda: all(books(host)["runs"][it] > before[it] + 2 for it in before), TIMEOUT)
 
 
+def has_waiting_tasks(host: Host) -> bool:
+    return "task_awaits_code" in host.ask("asyncio.run(problems())")
+
+
 def put_in_place(hosts: list[Host], name: str) -> None:
     for host in hosts:
         link(host, name)
     for host in hosts:
-        until(lambda host=host: "task_awaits_code" in host.ask("asyncio.run(problems())"), TIMEOUT)
+        until(partial(has_waiting_tasks, host), TIMEOUT)
     time.sleep(LEAD)
 
 

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -129,14 +130,15 @@ class Short(Rejected):
 def make_mistakes(run: blocking.TaskRun) -> Any:
     wrong: Any = "one"
     many = [0] * 100_001
-    for mistake in (
+    mistakes: list[Callable[[], object]] = [
         lambda: run.group.execute(Clerk.take(wrong)),
         lambda: run.group.execute(Clerk.take(many)),
         lambda: run.group.query(Clerk.count(wrong)),
         lambda: run.group.query(Clerk.count(many)),
         lambda: run.group.execute(Clerk.take([]), idempotency_key=""),
         lambda: run.group.execute(Clerk.take([3])),
-    ):
+    ]
+    for mistake in mistakes:
         try:
             mistake()
         except Short as short:
