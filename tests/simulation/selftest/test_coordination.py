@@ -20,7 +20,7 @@ from tests.simulation.runner import (
 )
 from tests.simulation.scenario import CLIENT_FAULTS
 
-COORDINATION_SEEDS = 3
+COORDINATION_SEEDS = 4
 
 
 @pytest.mark.slow
