@@ -69,7 +69,7 @@ async def test_member_that_dies_in_purge_loses_no_command_and_completes_it(tmp_p
         await cluster.wait_online()
         load = asyncio.create_task(add())
         declined = await run_purge(tmp_path, reply="no\n")
-        assert "ResultUnavailable" in declined.stderr
+        assert "cached results" in declined.stderr
         assert not (await operator.purge_status()).index
         for step, backend in KILLS:
             await client.execute(People.put(MARK), idempotency_key=step + backend)

@@ -19,11 +19,12 @@ def test_only_a_long_slice_is_followed_by_a_pause(seconds: float, steps: int) ->
     port = Mock(core=Mock(is_holding_messages=False))
     evaluator = Mock(deadline=-inf, queued_commands=1)
     evaluator.step.return_value.is_forwarded = False
+    runner = Mock(definition=Mock(code_files=None))  # It has no task that runs in a process.
     with (
         patch("asyncio.get_running_loop", return_value=Mock(time=lambda: seconds)),
         patch(f"{MachineLeader.__module__}.Evaluator", return_value=evaluator),
     ):
-        leader = MachineLeader(port, Mock(), Mock(), Mock(is_readable=False), Mock(), Mock())
+        leader = MachineLeader(port, Mock(), runner, Mock(is_readable=False), Mock(), Mock())
     for now in 0, seconds:
         leader.evaluate(port.core, now, 0)
     leader.schedule_work()
