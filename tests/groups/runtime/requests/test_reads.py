@@ -3,13 +3,34 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
+
+import pytest
 
 from mosaik.errors import GroupTerminated, QueryOffline
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.groups.runtime.turns import SLICE
+
+
+class QueryClock:
+    """Only a slow query advances it, so a busy computer ends no time slice."""
+
+    seconds = 0.0
+
+    def perf_counter(self) -> float:
+        return self.seconds
+
+    monotonic = perf_counter
+
+
+CLOCK: Final = QueryClock()
+
+
+@pytest.fixture(autouse=True)
+def use_query_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{ReadQueue.__module__}.time", CLOCK)
 
 
 class ReadHarness:
@@ -22,9 +43,7 @@ class ReadHarness:
         if query == "bad":
             raise KeyError(query)
         if query == "slow":
-            ended = time.perf_counter() + 0.002
-            while time.perf_counter() < ended:
-                pass
+            CLOCK.seconds += 1.5 * SLICE
         if query == "nothing left":
             return next(iter(()))
         return self.state
