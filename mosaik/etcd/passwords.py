@@ -77,10 +77,15 @@ class Passwords:
         return login
 
     def refusal(self, login: Pass) -> PermissionDenied | None:
-        """Return why the group no longer accepts a login, or None."""
+        """Return why the group does not accept a login now, or None."""
         if self._running.config.keys.find(login.key.fingerprint) is None:
             text = "the key that issued an etcd password is retired. Issue a new credential"
             return PermissionDenied(text, "expired")
+        if login.caller is not None and login.caller.allow:
+            return login.caller.denial(
+                "is limited to named commands and queries, so it is no password for the etcd port, "
+                "where prefixes limit a credential"
+            )
         return login.refusal(self._running)
 
     def _token(self, credential: Credential) -> bytes:

@@ -16,7 +16,7 @@ import hmac
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Final, Self
+from typing import Annotated, Any, Final, Self
 
 import msgspec
 from msgspec import Meta
@@ -38,7 +38,7 @@ CallerName = Annotated[str, Meta(pattern=rf"\A[{NAME_CHARACTERS}]{{1,{MAX_NAME}}
 
 
 class Claims(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a credential states. ``expires`` is a Unix time. The last two fields are the issuing key's."""
+    """What a credential states. ``expires`` is a Unix time. The two digests are the issuing key's."""
 
     name: CallerName
     role: Role
@@ -46,14 +46,22 @@ class Claims(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     expires: Annotated[float, Meta(ge=0, le=10**11)] | None
     issuer: Digest
     lineage: Digest
+    allow: tuple[str, ...] = ()
+    allow_watch: bool = False
 
     @property
     def caller(self) -> Caller:
-        return Caller(self.name, self.role, self.prefixes)
+        return Caller(self.name, self.role, self.prefixes, frozenset(self.allow), self.allow_watch)
 
 
 claims_codec: Final[Codec[Claims]] = PlainCodec(Claims, limit=MAX_CLAIMS)
 _parts_codec: Final[Codec[tuple[bytes, Digest, PeerId]]] = PlainCodec(tuple[bytes, Digest, PeerId])
+
+
+def encode_claims(claims: Claims) -> bytes:
+    """Encode claims, or raise `CodecError`. Those without ``allow`` end before that field."""
+    fields: Any = msgspec.structs.astuple(claims)
+    return claims_codec.encode(fields if claims.allow else fields[:-2])
 
 
 def check_caller_name(name: object) -> str:
@@ -76,6 +84,8 @@ class Credential:
         name: The name that commands see as `ApplyContext.caller`, and by which it is revoked.
         role: "read", "write" or "operator".
         prefixes: The prefixes of the `KeyValue` keys that it may use. Without any, it may use all.
+        allow: The names of the commands and queries that it may call. Without any, it may call all.
+        allow_watch: True if it may watch events.
         expires: When members stop accepting it, or None.
         issuer: The fingerprint of the group key that issued it.
         lineage: That key's `GroupKey.lineage`.
@@ -88,6 +98,8 @@ class Credential:
         self.name: Final = stated.name
         self.role: Final[Role] = stated.role
         self.prefixes: Final = tuple(each.decode(errors="replace") for each in stated.prefixes)
+        self.allow: Final = stated.allow
+        self.allow_watch: Final = stated.allow_watch or not stated.allow
         self.expires: Final = (
             datetime.fromtimestamp(stated.expires, UTC) if stated.expires else None
         )

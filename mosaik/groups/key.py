@@ -21,7 +21,7 @@ from mosaik.groups.credential import (
     Claims,
     Credential,
     check_caller_name,
-    claims_codec,
+    encode_claims,
 )
 from mosaik.primitives.access import ROLES, Role
 from mosaik.primitives.ids import Digest, PeerId
@@ -184,6 +184,8 @@ class GroupKey:
         role: Role,
         expires_in: Seconds | None = None,
         prefixes: Iterable[str] | None = None,
+        allow: Iterable[str] | None = None,
+        allow_watch: bool = False,
     ) -> Credential:
         """Return a credential with which a `Client` or an `Operator` can call this key's groups.
 
@@ -195,6 +197,9 @@ class GroupKey:
                 the methods of `Operator`, except those that concern keys and credentials.
             expires_in: The lifetime, in seconds or as a ``timedelta``. By default, it does not expire.
             prefixes: For `KeyValue`, the only prefixes of the keys and lock names that it may use.
+            allow: For a `Machine`, the names of the only commands and queries that it may call. A method
+                that is declared with ``name=`` goes by that name.
+            allow_watch: Let a credential with ``allow`` watch the machine's events. Others always may.
 
         Raises:
             ConfigError: An argument is invalid, or the key is from `from_validator`.
@@ -209,12 +214,21 @@ class GroupKey:
         if expires_in is not None:
             expires_in = time.time() + seconds("expires_in", expires_in, least=0.001, most=10**10)
         limits = () if prefixes is None else _encode_prefixes(prefixes, role)
-        name = check_caller_name(name)
-        claims = Claims(name, role, limits, expires_in, self.fingerprint, self.lineage)
+        calls = () if allow is None else _check_allow(allow, role)
+        if calls and limits:
+            raise ConfigError("prefixes are for KeyValue and allow is for a Machine; pass only one")
+        if allow_watch and not calls:
+            raise ConfigError(
+                "a credential without allow may call and watch everything; name its commands and "
+                "queries with allow, or leave out allow_watch"
+            )
+        name, issuer = check_caller_name(name), self.fingerprint
+        claims = Claims(name, role, limits, expires_in, issuer, self.lineage, calls, allow_watch)
         try:
-            return self.credential_for(claims_codec.encode(claims))
+            return self.credential_for(encode_claims(claims))
         except CodecError as error:
-            raise ConfigError(f"the prefixes are too long; use fewer ({error})") from None
+            what = "names in allow" if calls else "prefixes"
+            raise ConfigError(f"the {what} are too long; use fewer ({error})") from None
 
     def credential_for(self, claims: bytes) -> Credential:
         """Derive the credential with these encoded claims. A member checks a client's proof with it."""
@@ -413,6 +427,20 @@ def _encode_prefixes(prefixes: Iterable[str], role: Role) -> tuple[bytes, ...]:
     if not given or len(valid) < len(given) or not all(valid):
         raise ConfigError('prefixes takes a list of printable, non-empty text, such as ["jobs/"]')
     return tuple(valid)
+
+
+def _check_allow(allow: Iterable[str], role: Role) -> tuple[str, ...]:
+    if role == "operator":
+        raise ConfigError(
+            "an operator can back up the whole state, so that role takes no allow; use the role write"
+        )
+    given: list[object] = [] if isinstance(allow, str) else list(allow)
+    valid = [it for it in given if isinstance(it, str) and it.isprintable() and "," not in it]
+    if not given or len(valid) < len(given) or not all(valid):
+        raise ConfigError(
+            'allow takes a list of the names of commands and queries, such as ["place", "page"]'
+        )
+    return tuple(sorted({*valid}))
 
 
 def read_key_or_credential(path: str | Path, allow_group_access: bool) -> GroupKey | Credential:

@@ -17,11 +17,17 @@ MAX_REVOKED: Final = 10_000
 
 
 class Caller(NamedTuple):
-    """An authenticated client without the group key. Empty ``prefixes`` allow every key."""
+    """An authenticated client without the group key.
+
+    Empty ``prefixes`` allow every key. An empty ``allow`` allows every command, query and watch. Otherwise it
+    names the only commands and queries, and watches need ``allow_watch``.
+    """
 
     name: str
     role: Role
     prefixes: tuple[bytes, ...] = ()
+    allow: frozenset[str] = frozenset()
+    allow_watch: bool = False
 
     def lacks(self, role: Role, action: str) -> PermissionDenied | None:
         """Return the error for an action that needs ``role``, or None if the caller's includes it."""

@@ -76,6 +76,29 @@ async def test_each_call_has_only_the_rights_of_its_own_token(client: GrpcClient
                 await client.call(name)
 
 
+async def test_credential_that_is_limited_to_names_can_make_no_call(
+    member: Member, client: GrpcClient
+) -> None:
+    names = ["Put", "Range", "Transaction", "GetRevision"]
+    limited = KEY.issue("web", role="write", allow=names, allow_watch=True)
+    with pytest.raises(Failed, match=FAILED):
+        await client.log_in(limited)
+    # Its holder can compute the token without logging in.
+    client.metadata["token"] = Passwords(member.group._running)._token(limited).decode()
+    before = member.group.applied
+    for name in METHODS.keys() - {"Authenticate"}:
+        with pytest.raises(Failed, match=DENIED):
+            await client.call(name)
+    assert member.group.applied == before
+    # These need no credential at all, and tell nothing about the keys.
+    assert {path.rpartition(".")[2] for path in front._OPEN} == {
+        "Auth/Authenticate",
+        "Gateway/Health",
+        "Health/Check",
+        "Health/Watch",
+    }
+
+
 @pytest.mark.slow
 async def test_gateway_takes_the_token_as_authorization(
     member: Member, tls: ssl.SSLContext

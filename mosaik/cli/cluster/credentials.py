@@ -4,15 +4,17 @@ from pathlib import Path
 
 import click
 
+from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import with_operator
-from mosaik.cli.config import load_config
+from mosaik.cli.config import load_config, load_machine
 from mosaik.cli.options import config_option, group_access_option, json_option, parse_duration
 from mosaik.cli.output import print_result
 from mosaik.client.operator import Operator
-from mosaik.config import DEFAULT_GROUP
+from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.access import ROLES, Role
+from mosaik.state_machine.protocol.state_machine import internals_of
 
 
 @click.command()
@@ -21,6 +23,13 @@ from mosaik.primitives.access import ROLES, Role
 @click.option("--output", type=click.Path(path_type=Path), required=True, help="File to create.")
 @click.option("--expires-in", callback=parse_duration, help="Lifetime, such as 6h or 90d.")
 @click.option("--prefix", multiple=True, help="Allow only KeyValue keys with it; repeatable.")
+@click.option(
+    "--allow",
+    metavar="NAMES",
+    multiple=True,
+    help="Allow only these commands and queries of a Machine, such as place,page; repeatable.",
+)
+@click.option("--allow-watch", is_flag=True, help="With --allow, also allow watching events.")
 @config_option
 @click.option("--group", metavar="NAME", default=DEFAULT_GROUP, help="A configured group.")
 @click.option("--key-file", metavar="FILE", help="Group key file.")
@@ -32,6 +41,8 @@ def issue(
     output: Path,
     expires_in: float | None,
     prefix: tuple[str, ...],
+    allow: tuple[str, ...],
+    allow_watch: bool,
     config_file: str | None,
     group: str,
     key_file: str | None,
@@ -42,17 +53,47 @@ def issue(
 
     Give it to a client in place of the group key. The role read allows queries and watches, write
     also commands, and operator also administration and backups.
+
+    The names in --allow are checked against the configured machine, unless you pass --key-file.
     """
     config = load_config(config_file, {})
-    key_file = key_file or config.for_group(group).group.key_file
+    names = [name.strip() for each in allow for name in each.split(",")]
+    if not key_file:
+        _require_declared(names, configured := config.for_group(group))
+        key_file = configured.group.key_file
     if key_file is None:
         raise click.UsageError("pass the group key with --key-file, or a node's file with --config")
     is_shared = allow_group_access or config.network.allow_group_access
     key = GroupKey.from_file(key_file, allow_group_access=is_shared)
-    credential = key.issue(name, role=role, expires_in=expires_in, prefixes=prefix or None)
+    credential = key.issue(
+        name,
+        role=role,
+        expires_in=expires_in,
+        prefixes=prefix or None,
+        allow=names or None,
+        allow_watch=allow_watch,
+    )
     credential.write_file(output)
     text = f"{output}: wrote the {role} credential {name}; use it as the client's key file"
     print_result(describe_credential(credential), text, as_json=as_json)
+
+
+def _require_declared(names: list[str], config: Config) -> None:
+    """Refuse a name that the configured machine lacks. Without one, there is nothing to check."""
+    if not names or config.group.machine is None:
+        return
+    machine = load_machine(config)
+    declared, label = internals_of(machine).call_names, type(machine).__name__
+    if declared is None:
+        problem = f"only a Machine has named commands and queries, and {label} is none"
+        raise click.BadParameter(f"{problem}. For KeyValue, use --prefix", param_hint="--allow")
+    for name in names:
+        if name not in declared:
+            raise click.BadParameter(
+                f"{label} has no command or query {name!r}; {did_you_mean(name, declared)}\n"
+                "For a name that only newer code has, pass the group key with --key-file",
+                param_hint="--allow",
+            )
 
 
 @click.command()
@@ -77,6 +118,8 @@ def describe_credential(credential: Credential) -> dict[str, str]:
         "name": credential.name,
         "role": credential.role,
         "prefixes": " ".join(credential.prefixes) or "any",
+        "allow": ",".join(credential.allow) or "any",
+        "watch": "yes" if credential.allow_watch else "no",
         "expires": expires.isoformat(timespec="seconds") if expires else "never",
         "issuer": credential.issuer.hex(),
     }

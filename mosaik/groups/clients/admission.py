@@ -2,9 +2,13 @@
 
 Theory of operation
 -------------------
-A role and prefixes never change, so the member that receives a request decides on them alone, before
+A role and its limits never change, so the member that receives a request decides on them alone, before
 anything enters the log. What depends on replicated state is decided when a command is applied: whether its
 caller is revoked, and whose lease it names. For that, the member stamps each command with the caller's name.
+
+A credential may be limited to named commands and queries. The member takes the name from the class of the
+decoded call, so it checks what the machine will run. mosaik's own calls have no such name. That includes a
+`Pack`, whose calls only the leader decodes, so the client of such a credential sends them one by one.
 
 A member checks for a revocation before it runs a client's query or sends it events. Even a member that is
 cut off or replays its log therefore shows a client only states from before its revocation.
@@ -14,6 +18,7 @@ import hmac
 import logging
 import time
 from collections.abc import Iterable
+from difflib import get_close_matches
 from math import inf
 from typing import Final, NamedTuple
 
@@ -26,6 +31,8 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.access import Caller
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport.contract import Link
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
@@ -93,10 +100,35 @@ def authorize(
             raise refusal
         if is_command and (refusal := caller.lacks("write", "a command")) is not None:
             raise refusal
+        if caller.allow:
+            _require_allowed(running, caller, request)
         running.host.authorize(caller, request)
     except PermissionDenied as error:
         report_denial(running, error.reason, error)
         raise
+
+
+def _require_allowed(running: RunningGroup, caller: Caller, request: object) -> None:
+    """Raise `PermissionDenied` unless a credential that is limited to names covers a request."""
+    if request is None:  # The closing of a session.
+        return
+    declared, machine = running.host.call_names, type(running.machine).__name__
+    if declared is None:
+        raise caller.denial(
+            f"is limited to named commands and queries, which only a Machine has, not {machine}"
+        )
+    if type(request) is EventRequest:
+        if not caller.allow_watch:
+            raise caller.denial("may not watch, because it was issued without --allow-watch")
+        return
+    name = name_of(type(request))
+    if name in caller.allow and name in declared:
+        return
+    condition = f"may not call {name!r}"
+    # A misspelled name shows only here, because issuing a credential needs no machine.
+    if unknown := get_close_matches(name, caller.allow - declared, n=1, cutoff=0):
+        condition += f". It allows {unknown[0]!r:.100}, which is no command or query of {machine}"
+    raise caller.denial(condition)
 
 
 def report_denial(running: RunningGroup, reason: str, detail: object) -> None:

@@ -268,10 +268,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
 
     @property
     def context(self) -> MachineContext:
-        """The log position, log time and machine version of the command that is running.
+        """The log position, log time, machine version and caller of the command that is running.
 
         A query gets the last applied position, and this node's estimate of the current log time. That
-        advances in an idle group too, and is never before the time of an applied command.
+        advances in an idle group too, and is never before the time of an applied command. Both commands
+        and queries get their caller.
 
         Raises:
             ConfigError: Neither a command nor a query is running.
@@ -419,6 +420,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
                 attributes=self._mosaik_runner.attribute_sizes(),
                 limits=measure_timers(self._mosaik_runner.rows),
             ),
+            call_names=definition.call_names,
             max_command_bytes=MAX_COMMAND_BYTES,
             commands=definition.command_calls,
             queries=definition.query_calls,

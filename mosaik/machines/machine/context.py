@@ -20,7 +20,8 @@ class MachineContext(NamedTuple):
         time_ms: The log time of the entry, in Unix milliseconds. It never decreases.
         group: The group's id.
         version: The machine version in force.
-        caller: The name in the credential of the client that sent the command, or None.
+        caller: The name in the credential of the client that sent the command or the query. It is None only
+            for what holds the group key: a member, a client with that key, a timer and a task.
     """
 
     cursor: Cursor

@@ -19,7 +19,7 @@ class ApplyContext(NamedTuple):
         version: The machine version in force when the entry was appended. New code must give an
             entry the meaning that it had in that version.
         caller: The name in the credential of the client that sent the command, as a member verified
-            it. It is None for a member, a client with the group key, a timer and a query.
+            it. It is None for a member, a client with the group key and a timer.
     """
 
     cursor: Cursor

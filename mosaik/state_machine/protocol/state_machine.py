@@ -131,6 +131,8 @@ class Internals(NamedTuple):
         authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
             not make, although its role allows that kind of request. It reads the state only for a query,
             which must then run at once.
+        call_names: The names of the commands and queries that a client may call, if the machine is a
+            `Machine`. Any other machine serves no credential that is limited to names.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
             cannot be rejected and return an immutable value. It returns their results.
         typed_results: The results that are encoded by their declared types.
@@ -162,6 +164,7 @@ class Internals(NamedTuple):
     leader_timers: Timers | None = None
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
+    call_names: frozenset[str] | None = None
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
     typed_results: TypedResults = NO_TYPED_RESULTS
     isolates_queries: bool = True

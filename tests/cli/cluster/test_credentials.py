@@ -14,6 +14,31 @@ from mosaik.machines import KeyValue
 from tests.client.member import ALONE, KEY
 
 
+def test_issue_checks_the_allowed_names_and_show_lists_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run(line: str, status: int = 0) -> str:
+        assert main(line.split()) == status, capsys.readouterr()
+        return capsys.readouterr()[1 if status else 0]
+
+    def configure(machine: str) -> None:
+        Path("mosaik.toml").write_text(f'[group]\nkey_file = "group.key"\nmachine = "{machine}"\n')
+
+    monkeypatch.chdir(tmp_path)
+    KEY.write_file("group.key")
+    issue = "key issue web --role write --output"
+    configure("mosaik.machines:KeyValue")
+    assert "use --prefix" in run(f"{issue} web.key --allow Put", 2)
+    configure("tests.client.test_allow:Shop")
+    assert "did you mean place?" in run(f"{issue} web.key --allow count,plaec", 2)
+    run(f"{issue} web.key --allow place,count --allow refund")
+    run(f"{issue} new.key --allow later --allow-watch --key-file group.key")
+    run(f"{issue} all.key")
+    shown = (json.loads(run(f"key show {name}.key --json")) for name in ("web", "new", "all"))
+    limits = [(each["allow"], each["watch"]) for each in shown]
+    assert limits == [("count,place,refund", "no"), ("later", "yes"), ("any", "yes")]
+
+
 async def test_issued_credential_works_until_it_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -78,6 +78,7 @@ class MachineHost:
         #: The number of revoked names, so that a revocation can be awaited.
         self.revocations: Final = Watch(0)
         self.authorize: Final = internals_of(machine).authorize
+        self.call_names: Final = internals_of(machine).call_names
         self._loop: Final = asyncio.get_running_loop()
         self._idle_expiry: Final = IdleExpiry(
             port, self.applier, lambda payload: self.requests.execute(None, payload)
@@ -94,7 +95,7 @@ class MachineHost:
         self.on_purge()
 
     def _query_context(self) -> ApplyContext:
-        return self.applier.context_at(self._log_time())
+        return self.applier.context_at(self._log_time())._replace(caller=self.gate.caller)
 
     def _defer(self, hindrance: Hindrance, can_wait: bool) -> bool:
         return self.deferrals.defer(hindrance, can_wait)

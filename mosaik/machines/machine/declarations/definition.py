@@ -173,6 +173,10 @@ class Definition:
                 )
             table = self.queries if method.base is Query else self.commands
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
+        #: The names of the commands and queries, which a credential may be limited to.
+        self.call_names: Final = frozenset(
+            name for name, it in names.items() if not isinstance(members[it], BackfillMethod)
+        )
         #: The types of events that the class and its bases list, with type arguments filled in.
         self.events: Final[tuple[Any, ...]] = tuple(
             substituted(of, self._bindings[base]) for base in listed for of in listed[base].events

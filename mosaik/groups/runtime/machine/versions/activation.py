@@ -95,6 +95,8 @@ class VersionGate:
         self._code = applier.code
         self._isolates_queries = internals_of(machine).isolates_queries
         self._encode_answer = internals_of(machine).encode_answer
+        #: The name of the credential whose query is running, or None.
+        self.caller: str | None = None
         #: It raises `QueryDeferred` if the query should wait.
         self.on_query_failed: Callable[[object, Exception], None] = lambda query, error: None
 
@@ -103,14 +105,17 @@ class VersionGate:
         """True if this code's version is in force, so that no request is too new."""
         return self._applier.version >= self._code.version
 
-    def query(self, query: Any, *, is_remote: bool = False) -> Any:
+    def query(self, query: Any, *, is_remote: bool = False, caller: str | None = None) -> Any:
         """Run a query on the machine. Raise `VersionNotInForce` if it is too new.
 
         For a remote caller, a `Machine` also encodes the result, because that counts toward the time limit.
+        ``caller`` is the name of its credential, which the query finds in its context.
         """
         in_force, code = self._applier.version, self._code
         if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
+        outer = self.caller  # A query that starts another must not lose its caller.
+        self.caller = outer or caller
         try:
             if self._isolates_queries:
                 result = self._applier.isolation.run(self._machine.query, query)
@@ -129,6 +134,8 @@ class VersionGate:
             if is_unexpected(error) or isinstance(error, FrameTooLarge):
                 report_query_failure(self._port, self._applier.applied, query.__class__, error)
             raise
+        finally:
+            self.caller = outer
         # The result for a remote caller may still turn out to be unfit.
         if self._port.call_health.failures and not is_remote:
             self._port.call_health.on_success("query", name_of(query.__class__))

@@ -1,0 +1,297 @@
+"""A credential that is limited to named commands and queries, and the caller of a query."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+import msgspec
+import pytest
+
+from mosaik import (
+    Consistency,
+    Credential,
+    Machine,
+    PermissionDenied,
+    TaskRun,
+    command,
+    query,
+    task,
+)
+from mosaik.coordination import watch
+from mosaik.encoding.annotations import class_in, union_members
+from mosaik.errors import BatchRejected, ConfigError, ImportStopped, WrongKey
+from mosaik.groups.clients.wire import Kind, Outcome, Request, event_request_codec
+from mosaik.groups.credential import claims_codec, encode_claims
+from mosaik.machines import Counter, KeyValue, StateMachine
+from mosaik.machines.key_value import Get, Put
+from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
+from mosaik.schema.calls.pack import Pack, encode_pack
+from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.events import EventRequest
+from tests.client.member import KEY, member
+from tests.client.test_credentials import ask, is_denial, settled
+from tests.client.test_limits import frame, raw_link
+from tests.client.test_operator import operator_of
+
+WEB: Final = KEY.issue("web", role="write", allow=["place", "count", "whoami"])
+OFFICE: Final = KEY.issue("office", role="write")
+
+
+@task
+async def notify(run: TaskRun) -> None:
+    pass
+
+
+class Shop(Machine, name="shop", tasks=[notify]):
+    orders: int = 0
+    refunds: int = 0
+
+    @command
+    def place(self) -> int:
+        self.orders += 1
+        self.emit("placed")
+        return self.orders
+
+    @command(name="refund")
+    def pay_back(self) -> None:
+        self.refunds += 1
+
+    @query
+    def count(self) -> int:
+        return self.orders
+
+    @query
+    def whoami(self) -> str | None:
+        return self.context.caller
+
+    @query
+    def takings(self) -> int:
+        if self.context.caller not in (None, "office"):
+            raise PermissionDenied("only for the office")
+        return self.orders - self.refunds
+
+    @query
+    def refunded(self) -> int:
+        return self.refunds
+
+
+def call(name: str) -> bytes:
+    return msgspec.msgpack.encode({"@": name})
+
+
+_EVENTS: Final = event_request_codec.encode(EventRequest(since=0, wait=0))
+#: For each kind of request, a payload that WEB may send, if any, and one that it may not. A new kind needs a
+#: line here.
+DECISIONS: Final[dict[Kind, tuple[bytes | None, bytes]]] = {
+    Kind.COMMAND: (call("place"), call("refund")),
+    Kind.URGENT: (call("place"), call("refund")),
+    Kind.STRONG_QUERY: (call("count"), call("refunded")),
+    Kind.WEAK_QUERY: (call("count"), call("refunded")),
+    Kind.EVENTS: (None, _EVENTS),
+    Kind.FOLLOW: (None, _EVENTS),
+    Kind.LOCK_WAIT: (None, _EVENTS),
+}
+#: A member never runs their payloads.
+INERT: Final = {Kind.CANCEL, Kind.UNKNOWN}
+
+
+async def test_every_kind_of_request_is_served_only_if_the_credential_allows_it() -> None:
+    assert DECISIONS.keys() | INERT == {*Kind}
+    async with member(Shop()) as node:
+        limited, unlimited = await raw_link(node, Shop(), WEB), await raw_link(node, Shop(), OFFICE)
+        for kind, (allowed, refused) in DECISIONS.items():
+            before = await settled(node)
+            assert is_denial(await ask(limited, kind, refused)), kind
+            assert node.group.applied == before
+            served = [await ask(unlimited, kind, refused)]
+            if allowed is not None:
+                served.append(await ask(limited, kind, allowed))
+            assert {each.outcome for each in served} <= {Outcome.RESULT, Outcome.RESULTS}, kind
+        before = await settled(node)
+        limited.send(frame(Request(1, Kind.CANCEL, [call("refund")])))
+        assert (await ask(limited, Kind.UNKNOWN, call("refund"))).outcome is Outcome.ERROR
+        assert node.group.applied == before
+        assert await node.group.query(Shop.refunded()) == 2
+
+
+async def test_no_session_operation_carries_another_command() -> None:
+    async with member(Shop()) as node:
+        link = await raw_link(node, Shop(), WEB)
+        epoch = node.group._running.host.applier.sessions.epoch
+        headers = [SessionHeader(op, 42, epoch, 1, 1) for op in SessionOp]
+        headers.append(SessionHeader(SessionOp.COMMAND, 42, epoch, 1, 1, key=bytes(32)))
+        before = await settled(node)
+        for payload in (*(wrap(it, call("refund")) for it in headers), stamp("x") + call("place")):
+            assert (await ask(link, Kind.COMMAND, payload)).outcome is Outcome.ERROR
+        assert node.group.applied == before
+        closing = wrap(SessionHeader(SessionOp.CLOSE, 42, epoch))
+        assert not is_denial(await ask(link, Kind.COMMAND, closing))
+
+
+async def test_naming_a_call_of_mosaik_itself_does_not_allow_it() -> None:
+    names = {name_of(class_in(each)) for each in union_members(Shop().command_type)}
+    own = names - {"place", "refund"}
+    assert {"@pack", "@task:notify"} < own
+    async with member(Shop()) as node:
+        link = await raw_link(node, Shop(), KEY.issue("web", role="write", allow=own))
+        before = await settled(node)
+        assert is_denial(await ask(link, Kind.COMMAND, encode_pack(Pack([call("refund")]))))
+        for name in own:
+            assert (await ask(link, Kind.COMMAND, call(name))).outcome is Outcome.ERROR
+        assert node.group.applied == before
+
+
+async def test_call_with_two_names_is_not_run() -> None:
+    async with member(Shop()) as node:
+        link = await raw_link(node, Shop(), WEB)
+        for kind, *names in (
+            (Kind.COMMAND, "place", "refund"),
+            (Kind.STRONG_QUERY, "count", "refunded"),
+        ):
+            for first, second in (names, names[::-1]):
+                payload = b"\x82" + call(first)[1:] + call(second)[1:]
+                assert (await ask(link, kind, payload)).outcome is Outcome.ERROR
+        assert await node.group.query(Shop.refunded()) == 0
+
+
+async def test_limited_credential_cannot_use_the_operator_protocol() -> None:
+    async with member(Shop()) as node, operator_of(node, key=WEB) as operator:
+        with pytest.raises(PermissionDenied, match="needs the role operator"):
+            await operator.status()
+    with pytest.raises(ConfigError, match="takes no allow"):
+        KEY.issue("ops", role="operator", allow=["count"])
+
+
+async def test_client_calls_what_is_allowed_and_stays_usable_after_a_refusal() -> None:
+    async with member(Shop()) as node, node.client(Shop(), key=WEB) as web:
+        await web.execute(Shop.place(), idempotency_key="a")
+        with pytest.raises(PermissionDenied, match="'web' may not call 'refund'"):
+            await web.execute(Shop.pay_back(), idempotency_key="a")
+        with pytest.raises(BatchRejected, match="1 of 3"):
+            await web.execute_many([Shop.place(), Shop.pay_back(), Shop.place()])
+        rows: list[Any] = [Shop.place()] * 100
+        with pytest.raises(ImportStopped, match=r"row 101 \(PermissionDenied"):
+            await web.execute_each([*rows, Shop.pay_back()])
+        assert node.group._running.activity.counters.denied_insufficient == 3  # No pack was sent.
+        assert await web.query(Shop.count()) == 103
+        assert await node.group.query(Shop.refunded()) == 0
+
+
+async def test_names_do_not_widen_the_role() -> None:
+    reader = KEY.issue("reader", role="read", allow=["place"])
+    async with member(Shop()) as node, node.client(Shop(), key=reader) as client:
+        with pytest.raises(PermissionDenied, match="needs the role write"):
+            await client.execute(Shop.place())
+
+
+async def test_limited_credential_watches_only_with_allow_watch() -> None:
+    watcher = KEY.issue("watcher", role="read", allow=["count"], allow_watch=True)
+    async with member(Shop()) as node:
+        await node.group.execute(Shop.place())
+        async with node.client(Shop(), key=WEB) as client:
+            with pytest.raises(PermissionDenied, match="--allow-watch"):
+                await anext(watch(client, since=0))
+        async with node.client(Shop(), key=watcher) as client:
+            assert (await anext(watch(client, since=0))).key == "placed"
+            with pytest.raises(PermissionDenied):
+                await client.query(Shop.refunded())
+
+
+async def test_refusal_points_out_a_name_that_the_machine_lacks() -> None:
+    key = KEY.issue("web", role="write", allow=["plaec", "pay_back", "count"])
+    async with member(Shop()) as node, node.client(Shop(), key=key) as client:
+        with pytest.raises(PermissionDenied, match="It allows 'plaec', which is no command"):
+            await client.execute(Shop.place())
+
+
+@pytest.mark.parametrize(
+    ("machine", "write", "read"),
+    [(KeyValue, Put("a", b""), Get("a")), (Counter, Counter.Increment(1), Counter.Value())],
+    ids=["KeyValue", "Counter"],
+)
+async def test_only_a_machine_serves_a_limited_credential(
+    machine: type[StateMachine[Any, Any, Any]], write: object, read: object
+) -> None:
+    names = [name_of(type(write)), name_of(type(read))]
+    key = KEY.issue("web", role="write", allow=names, allow_watch=True)
+    async with member(machine()) as node, node.client(machine(), key=key) as client:
+        for pending in (client.execute(write), client.query(read)):
+            with pytest.raises(PermissionDenied, match="which only a Machine has"):
+                await pending
+        assert is_denial(await ask(await raw_link(node, machine(), key), Kind.EVENTS, _EVENTS))
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("change", [{"allow": ()}, {"allow": ("refund",)}, {"allow_watch": True}])
+async def test_credential_with_changed_names_is_foreign(change: dict[str, Any]) -> None:
+    claims = msgspec.structs.replace(claims_codec.decode(WEB.claims), **change)
+    forged = Credential(encode_claims(claims), WEB._secret, WEB._member_key)
+    async with member(Shop()) as node, operator_of(node, key=forged) as operator:
+        with pytest.raises(WrongKey, match="is foreign"):
+            await operator.status()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"allow": []}, "takes a list"),
+        ({"allow": "place"}, "takes a list"),
+        ({"allow": ["place,count"]}, "takes a list"),
+        ({"allow": ["place", ""]}, "takes a list"),
+        ({"allow": [Shop.place]}, "takes a list"),
+        ({"allow": [f"command_{n}" for n in range(300)]}, "too long"),
+        ({"allow": ["place"], "prefixes": ["a/"]}, "pass only one"),
+        ({"allow_watch": True}, "leave out allow_watch"),
+    ],
+)
+def test_issue_refuses_an_invalid_limit(options: dict[str, Any], message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        KEY.issue("web", role="write", **options)
+
+
+# -- the caller of a query --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("consistency", Consistency)
+async def test_each_query_sees_its_own_caller(consistency: Consistency) -> None:
+    async with (
+        member(Shop()) as node,
+        node.client(Shop(), key=WEB) as web,
+        node.client(Shop(), key=OFFICE) as office,
+        node.client(Shop()) as holder,
+    ):
+        handles = [web, node.group, office, holder] * 3
+        names = await asyncio.gather(*(it.query(Shop.whoami(), consistency) for it in handles))
+        assert names == ["web", None, "office", None] * 3
+
+
+async def test_check_of_the_caller_in_a_query_refuses_other_credentials() -> None:
+    async with (
+        member(machine := Shop()) as node,
+        node.client(Shop(), key=KEY.issue("web", role="write")) as web,
+        node.client(Shop(), key=OFFICE) as office,
+    ):
+        assert await office.query(Shop.takings()) == 0
+        with pytest.raises(PermissionDenied, match="only for the office"):
+            await web.query(Shop.takings())
+        assert machine.query(Shop.whoami()) is None
+        assert node.group._running.activity.counters.denied_insufficient == 1
+
+
+async def test_query_that_starts_another_keeps_its_caller() -> None:
+    class Nested(Shop):
+        @query
+        def whoami(self) -> str | None:
+            node.group._running.host.gate.query(Shop.count())
+            return self.context.caller
+
+    async with member(Nested()) as node, node.client(Nested(), key=WEB) as web:
+        assert await web.query(Nested.whoami()) == "web"
+
+
+def test_query_outside_a_group_has_no_caller_to_trust() -> None:
+    with pytest.raises(ConfigError):
+        Shop().takings()
+    with pytest.raises(ConfigError):
+        Shop().query(Shop.takings())
