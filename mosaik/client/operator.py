@@ -71,7 +71,12 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.purge.progress import PurgeReport, follow_purge, unconfirmed_purge
+from mosaik.groups.runtime.purge.progress import (
+    UNLISTED,
+    PurgeReport,
+    follow_purge,
+    unconfirmed_purge,
+)
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.groups.tasks import Tasks
@@ -378,7 +383,8 @@ class Operator:
     async def remove(self, member: PeerId | str) -> PeerId:
         """Remove a member that has stopped, and return its id.
 
-        Its data is not deleted. If it is started again, it joins as a learner.
+        Its data is not deleted, so a purge waits for it until `forget`. If it is started again, it joins
+        as a learner.
 
         One of only two voters must still be running, because the other has no quorum alone. It leaves
         as with `Group.leave`: the group ends on that node, which deletes its copy of the log.
@@ -392,6 +398,42 @@ class Operator:
         must_leave = len(voters) == 2 and peer.hex() in voters and voters[peer.hex()].bonded
         await self._change(operations.RemoveMember(peer), type(None), peer if must_leave else None)
         return peer
+
+    async def forget(self, member: PeerId | str) -> PeerId | None:
+        """Write off a former member that will never purge, so that no purge waits for it.
+
+        This erases nothing, so delete its files first. If it returns after all, it purges as any member.
+
+        Args:
+            member: Its id, a prefix of its id, or its name. ``"unlisted"`` stands for all former members
+                that a `PurgeReport` only counts.
+
+        Returns:
+            Its id, or None for ``"unlisted"``.
+
+        Raises:
+            UnknownMember: No former member matches. A current member must be removed first.
+            ConfigError: Several match, or the group cannot be purged.
+        """
+        peer = None if member == UNLISTED else await self._resolve_former(member)
+        await self._change(operations.ForgetMember(peer), type(None))
+        return peer
+
+    async def _resolve_former(self, member: PeerId | str) -> PeerId:
+        text = member.hex() if isinstance(member, bytes) else member
+        former = [each for each in (await self.purge_status()).members if each.is_former]
+        matching = [
+            each.peer
+            for each in former
+            if text and (each.peer.startswith(text.lower()) or text == each.name)
+        ]
+        if not matching:
+            known = ", ".join(each.peer[:10] for each in former) or "none"
+            raise UnknownMember(
+                f"no former member has the id or name {text!r}; the former members are {known}. To "
+                "write off a current member, stop it and run `mosaik member remove` first"
+            )
+        return _only_match(text, matching)
 
     async def transfer_leadership(self, member: PeerId | str | None = None) -> PeerId:
         """Make a voter the leader, and return its id. If it already leads, nothing changes.
@@ -516,10 +558,7 @@ class Operator:
             raise UnknownMember(
                 f"no member has the id or address {text!r}; the members are {known}"
             )
-        if len(matching) > 1:
-            named = ", ".join(peer[:10] for peer in matching)
-            raise ConfigError(f"{text!r} matches several members; choose one of {named}")
-        return PeerId.from_bytes(bytes.fromhex(matching[0]))
+        return _only_match(text, matching)
 
     async def _change(
         self, operation: operations.Operation, result: type[T], member: PeerId | None = None
@@ -733,3 +772,10 @@ def _unreachable(member: str) -> DialError:
         f"{member} cannot be reached from here; check that it is running, and add its address to the "
         "bootstrap addresses"
     )
+
+
+def _only_match(text: str, matching: list[str]) -> PeerId:
+    if len(matching) > 1:
+        named = ", ".join(peer[:10] for peer in matching)
+        raise ConfigError(f"{text!r} matches several members; choose one of {named}")
+    return PeerId.from_bytes(bytes.fromhex(matching[0]))

@@ -541,8 +541,8 @@ class Group(Generic[C, Q, R]):
                 their retention, and the report's ``backup`` says until when.
 
         Returns:
-            The report, once each member is done, has failed or is unavailable. The purge is complete
-            only if ``outstanding`` is empty.
+            The report, once each member is done, has failed or is unavailable. The purge has succeeded
+            only if ``is_complete`` is true. Otherwise ``obstacles`` says what to do.
 
         Raises:
             ConfigError: The machine does not support snapshots, or the node has no snapshot store, or

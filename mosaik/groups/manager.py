@@ -32,6 +32,7 @@ from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_groups
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.limits import LimitReport, NodeLimits
+from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
 from mosaik.groups.runtime.machine.row_storage import RowStorage
@@ -170,6 +171,7 @@ class Groups:
             self._active[config.group_id] = _machines[id(machine)] = running
             running.state.node_limits = self._limits
             running.port.borrow_handle = partial(BorrowedGroup, running)
+            running.purger.open_logs = self._open_logs
             self._roster.add(running)
             self._list_keys(config.group_id)
             config.keys.watch(partial(self._list_keys, config.group_id))
@@ -209,6 +211,9 @@ class Groups:
     def validators(self) -> list[TicketValidator]:
         """Return the ticket validators of all groups that run on this node."""
         return [each for running in self._active.values() for each in running.config.auth]
+
+    def _open_logs(self) -> list[OpenedLog]:
+        return [each.opened for each in self._active.values() if each.opened is not None]
 
     def _list_keys(self, group: Digest) -> None:
         if (running := self._active.get(group)) is not None:

@@ -82,7 +82,7 @@ def test_purge_and_restore_name_the_objects_from_before_a_rebind(
     async def purge() -> tuple[str, ...]:
         async with Network.from_config("mosaik.toml") as network, network.join() as group:
             await group.when().online()
-            return (await group.purge(backups=True)).remains
+            return (await group.purge(backups=True)).obstacles
 
     increment()
     old = next(Path("bucket").iterdir()).name[:10]
@@ -90,7 +90,7 @@ def test_purge_and_restore_name_the_objects_from_before_a_rebind(
     monkeypatch.setenv(variable, value)
     assert main(["log", "rebind", "--config", "mosaik.toml", "--group", old]) == 0
     increment()
-    assert any(f"group {old} in {url}" in each for each in asyncio.run(purge()))
+    assert any(url in each and f"begin with {old}" in each for each in asyncio.run(purge()))
     shutil.rmtree("node")
     assert restore(url, "--all-groups") == 1
     assert "--group default" in capsys.readouterr().err

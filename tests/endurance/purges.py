@@ -36,7 +36,7 @@ async def purge(operator: Operator, begun: asyncio.Event) -> None:
                 raise
     index = report.index
     while report.outstanding or report.index < index:
-        assert not any(each.error for each in report.members), report.members
+        assert not any(each.error or each.leftovers for each in report.members), report.obstacles
         await asyncio.sleep(0.5)
         with suppress(DialError, GroupTerminated):  # The fault has hit the member that was asked.
             report = await operator.purge_status()

@@ -28,6 +28,7 @@ from mosaik.admin.convert.old_formats import (
     read_configuration,
     snapshot_chunks,
 )
+from mosaik.admin.convert.purges import convert_purge_step
 from mosaik.admin.convert.record import convert_record
 from mosaik.admin.convert.rows import RowConverter
 from mosaik.consensus import advance_metadata, starts_cluster
@@ -154,6 +155,7 @@ class LogConverter:
         if entry.kind is not EntryKind.COMMAND:
             return payload
         effects, rest = split_effects(payload)
+        rest = convert_purge_step(rest)
         if has_key(rest):
             rest = self.keys.payload(entry, rest)
         if effects:

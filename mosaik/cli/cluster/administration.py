@@ -86,13 +86,32 @@ async def remove(operator: Operator, peer: str, as_json: bool) -> None:
     PEER is a unique prefix of its id, its name or its address. The removal is refused if the member is still
     running, or if the remaining voters would have no quorum.
 
-    The member's data is not deleted. If it is started again, it joins as a learner.
+    The member's data is not deleted, so `mosaik purge` waits for it until `mosaik member forget`. If it is
+    started again, it joins as a learner.
 
     To go from two voters to one, keep both running. The member then leaves the group, and deletes its
     copy of the log.
     """
     removed = await operator.remove(peer)
     print_result({"removed": removed.hex()}, f"removed {removed.short}", as_json=as_json)
+
+
+@member.command()
+@with_operator
+@click.argument("peer")
+@json_option
+async def forget(operator: Operator, peer: str, as_json: bool) -> None:
+    """Write off a former member that will never purge.
+
+    A member that was removed may still have its files, so `mosaik purge` fails until it has returned. This
+    command ends that wait. It erases nothing: delete the member's files first.
+
+    PEER is a unique prefix of its id, or its name. The word "unlisted" stands for the former members that
+    `mosaik purge` only counts.
+    """
+    forgotten = await operator.forget(peer)
+    text = f"forgot {forgotten.short if forgotten else 'the unlisted former members'}"
+    print_result({"forgotten": forgotten.hex() if forgotten else peer}, text, as_json=as_json)
 
 
 @click.group()

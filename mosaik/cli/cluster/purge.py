@@ -48,7 +48,10 @@ async def purge(
 
     This destroys the history, the events and the cached results, and gives their disk space back. The
     members rewrite their files one at a time, and go on if this command is interrupted. One that is down
-    does so when it returns. Exits with status 1 if a member is outstanding.
+    does so when it returns.
+
+    Exits with status 1 unless the purge is complete, and then prints each obstacle with its remedy: a member
+    or former member that has not purged, a file that was not rewritten, or unfinished work.
 
     A continuous backup keeps the erased values for its retention. With --backups, it deletes them as soon as
     a new base has been read back, and the status is 1 until it has.
@@ -62,8 +65,7 @@ async def purge(
                 confirm((*_CONSEQUENCES, _BACKUPS) if backups else _CONSEQUENCES, "purge")
         report = await _run(operator, len(report.members), backups=backups)
     print_result(report, _format(report), as_json=as_json)
-    is_pending = report.backup is not None and report.backup.state in ("working", "failed")
-    return Exit.FAILED if report.outstanding or is_pending else Exit.OK
+    return Exit.OK if report.is_complete else Exit.FAILED
 
 
 async def _run(operator: Operator, members: int, *, backups: bool) -> PurgeReport:
@@ -79,39 +81,30 @@ async def _run(operator: Operator, members: int, *, backups: bool) -> PurgeRepor
         return await operator.purge(show, backups=backups)
 
 
-def _format_backup(backup: BackupPurgeReport) -> str:
-    name = f"the backup in {backup.url}"
-    if backup.has_other_chains:
-        name += ", apart from the objects of other clusters or group ids,"
-    if backup.state == "done":
-        return f"{name} holds none of the erased values"
-    if backup.erased_at is not None:
-        return (
-            f"{name} holds erased values until {format_utc(backup.erased_at)}; to delete them now, "
-            "run `mosaik purge --backups`"
-        )
-    cause = f" ({backup.error}; see `mosaik status`)" if backup.error else ""
-    return f"{name} may STILL hold erased values{cause}; check with `mosaik purge --status`"
+def _format_backup(backup: BackupPurgeReport | None) -> list[str]:
+    """Describe a backup that is no obstacle."""
+    if backup is not None and backup.erased_at is not None:
+        return [
+            f"the backup in {backup.url} holds erased values until {format_utc(backup.erased_at)}; "
+            "to delete them now, run `mosaik purge --backups`"
+        ]
+    if backup is not None and backup.state == "done" and not backup.other_chains:
+        return [f"the backup in {backup.url} holds none of the erased values"]
+    return []
 
 
 def _format(report: PurgeReport) -> list[str]:
     if not report.index:
-        return ["this group has never been purged"]
+        return [*report.obstacles]
     members = report.members
     rows = [(each.peer[:10], printable(each.name or "-"), each.state) for each in members]
-    lines = [*format_table([("MEMBER", "NAME", "PURGE"), *rows]), ""]
-    lines += [f"{each.peer[:10]} failed with {each.error}" for each in members if each.error]
-    if report.outstanding:
-        peers = ", ".join(peer[:10] for peer in report.outstanding)
-        lines.append(f"the purge at index {report.index:,} is NOT complete; outstanding: {peers}")
-        lines.append("they go on by themselves once they can; check with `mosaik purge --status`")
-        if any(each.state == "removed" for each in members):
-            lines.append("if a removed member will not return, delete its files and purge again")
-    else:
-        lines.append(f"every member has erased what was deleted before index {report.index:,}")
-    if report.backup is not None:
-        lines.append(_format_backup(report.backup))
-    lines += ["", "a purge does not reach:"]
+    lines = [*format_table([("MEMBER", "NAME", "PURGE"), *rows]), "", "a purge does not reach:"]
     lines += [f"  - on {each.peer[:10]}: {text}" for each in members for text in each.remains]
     lines += [f"  - {text}" for text in report.remains]
+    lines += ["", *_format_backup(report.backup)]
+    if report.is_complete:
+        lines.append(f"every member has erased what was deleted before index {report.index:,}")
+    else:
+        lines.append(f"the purge at index {report.index:,} is NOT complete:")
+        lines += [f"  - {text}" for text in report.obstacles]
     return [*map(printable, lines)]

@@ -135,7 +135,11 @@ class Bond(interface.Bond):
         if isinstance(message, Goodbye):
             self._finish(
                 BondTermination(
-                    CloseReason.GRACEFUL_SHUTDOWN, message.reason, died=True, departed=True
+                    CloseReason.GRACEFUL_SHUTDOWN,
+                    message.reason,
+                    died=True,
+                    departed=True,
+                    has_left_nothing=message.has_left_nothing,
                 )
             )
             self._link.close(CloseReason.SUCCESS, "goodbye")
@@ -166,9 +170,9 @@ class Bond(interface.Bond):
         """Close the link with a close code. The link's callback then completes the termination."""
         self._link.close(code, reason)
 
-    def depart(self, reason: str) -> None:
+    def depart(self, reason: str, *, has_left_nothing: bool = False) -> None:
         """Send a goodbye and close the link."""
-        self.send(Goodbye(reason))
+        self.send(Goodbye(reason, has_left_nothing))
         self.end(CloseReason.GRACEFUL_SHUTDOWN, reason)
 
     def close(self, reason: str = "closed by the application") -> Pending[BondTermination]:

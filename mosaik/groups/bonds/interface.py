@@ -21,12 +21,14 @@ class BondTermination(NamedTuple):
         died: True if the peer's socket closed or the peer shut down, so it will not be back at
             once.
         departed: True if the peer's goodbye arrived, and therefore so did all its earlier messages.
+        has_left_nothing: True if that goodbye says that the peer has left the group and erased its files.
     """
 
     code: int
     reason: str
     died: bool
     departed: bool = False
+    has_left_nothing: bool = False
 
     @property
     def is_graceful(self) -> bool:

@@ -602,7 +602,9 @@ class Mesh:
             self._pacer.exempt(peer)
             self._start_redial(peer)
 
-    async def stop(self, reason: str, error: Callable[[], GroupTerminated]) -> None:
+    async def stop(
+        self, reason: str, error: Callable[[], GroupTerminated], *, has_left_nothing: bool = False
+    ) -> None:
         """Stop dialling, and end every bond with a goodbye."""
         self._stopped = True
         self._admission.end()
@@ -617,6 +619,6 @@ class Mesh:
             task.cancel()
         endings = [bond.terminated() for bond in self.bonds]
         for bond in self.bonds:
-            bond.depart(reason)
+            bond.depart(reason, has_left_nothing=has_left_nothing)
         await asyncio.gather(*tasks, *endings, return_exceptions=True)
         self.bonds.end(error)

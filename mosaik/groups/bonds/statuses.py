@@ -110,10 +110,6 @@ class PeerStatuses:
             return False
         return self._loop.time() > exchange.asked_at + _MAX_AGE
 
-    def last_entries(self) -> list[PeerEntry]:
-        """Return the remembered entries of peers that were bonded, the newest first."""
-        return list(reversed(self._last_entries.values()))
-
     def entry(self, peer: bytes) -> PeerEntry | None:
         """Return the entry of a peer that is or was bonded."""
         bond = self._bonds.get(peer)

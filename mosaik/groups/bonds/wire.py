@@ -117,6 +117,8 @@ class Goodbye(_Message, frozen=True, tag=3):
     """The last message of a peer that is closing the group gracefully."""
 
     reason: str = ""
+    #: True if the sender has left the group and erased its files, so that no purge need wait for it.
+    has_left_nothing: bool = False
 
 
 class EntryUpdate(_Message, frozen=True, tag=4):

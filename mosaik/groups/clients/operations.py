@@ -30,7 +30,12 @@ from mosaik.groups.runtime.changes import (
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
-from mosaik.groups.runtime.purge.progress import PurgeReport, begin_purge, report_purge
+from mosaik.groups.runtime.purge.progress import (
+    PurgeReport,
+    begin_purge,
+    forget_member,
+    report_purge,
+)
 from mosaik.groups.runtime.recorded_schema import RecordedSchema, find_misfit, read_schema
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.tasks import (
@@ -297,6 +302,15 @@ class GetPurge(_Operation, frozen=True, tag=33):
         return await report_purge(running)
 
 
+class ForgetMember(_Operation, frozen=True, tag=34):
+    """Write off a former member, or for None those that a purge only counts."""
+
+    peer: PeerId | None
+
+    async def run(self, running: RunningGroup) -> None:
+        await forget_member(running, self.peer)
+
+
 class FinishKeyRotation(_Operation, frozen=True, tag=20):
     """Retire the keys before the operator's own. The result lists the members that were removed."""
 
@@ -329,6 +343,7 @@ ForCredentials = (
     | TakeBackup
     | BeginPurge
     | GetPurge
+    | ForgetMember
     | ListTimers
     | CancelTimer
     | RetryTimer

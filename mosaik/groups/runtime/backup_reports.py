@@ -61,15 +61,16 @@ class BackupPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
             while the backup has a problem. The members go on by themselves.
         erased_at: If it is retained: when the last erased value leaves the backup, in seconds since 1970.
         error: If it has failed: the codes of the problems, which the status explains.
-        has_other_chains: The backup also has objects of another cluster or id of the group. They may hold
-            the erased values, and are never deleted.
+        other_chains: How the names begin of the objects of other clusters or ids of the group, as from
+            before a restore or a rebind; at most 100. They may hold the erased values, and mosaik never
+            deletes them, because they may belong to a copy that still runs.
     """
 
     url: str
     state: str
     erased_at: float | None = None
     error: str = ""
-    has_other_chains: bool = False
+    other_chains: tuple[str, ...] = ()
 
 
 def format_utc(seconds: float) -> str:

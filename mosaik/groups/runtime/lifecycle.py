@@ -421,6 +421,8 @@ class RunningGroup:
                 await opened.delete()
                 self._log_deleted = True
                 await self._delete_snapshots()
+                if not opened.volatile:
+                    await self.purger.erase_after_leaving(self._archive)
             elif self._is_unconfirmed:
                 self._driver.stop(self.terminated)
                 with contextlib.suppress(StorageError):
@@ -641,7 +643,9 @@ class RunningGroup:
         await self.purger.stop()
         if self.shipper is not None:
             await self.shipper.close()
-        await self.mesh.stop("the group was closed", self.terminated)
+        await self.mesh.stop(
+            "the group was closed", self.terminated, has_left_nothing=self.purger.has_left_nothing
+        )
         await self.guard.stop()
         await self.retired_keys.save()
         await self._rescue_state()

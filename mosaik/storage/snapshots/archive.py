@@ -17,6 +17,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore, stored_names
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 from mosaik.storage.snapshots.stalls import StallWatch
 
@@ -46,6 +47,8 @@ class SnapshotArchive:
 
     def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes, keys: Keys = ()) -> None:
         self.store: SnapshotStore = EncryptedSnapshotStore(store, keys) if keys else store
+        #: Where the files are, if the store is a local directory.
+        self.directory = store.directory if isinstance(store, FileSnapshotStore) else None
         self.watch = StallWatch(self.store)
         self.keys = keys
         self._group = bytes(group)

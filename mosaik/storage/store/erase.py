@@ -24,7 +24,13 @@ def erase_pruned(store: EngineStore, log: GroupLog[Any]) -> bool:
             rest = uncovered_segments(store.catalog.segments(group), pruned)
         kept = [(each.first, each.blob) for each in rest]
         store.transact(engine, [Change(log=group, delete_below=pruned.index + 1, segments=kept)])
-        if store.rewriter is None:
-            return False
+    return erase_free_space(store)
+
+
+def erase_free_space(store: EngineStore) -> bool:
+    """Have the engine rewrite its files, or return False if it cannot. It blocks all logs."""
+    if store.rewriter is None:
+        return False
+    with store.exclusive():
         store.rewrite(store.rewriter)
-        return True
+    return True

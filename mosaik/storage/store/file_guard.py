@@ -147,6 +147,10 @@ class FileGuard:
         directories = {self._watermark.path.parent, *(each.path for each in self._directories)}
         return sorted(path for each in directories for name in _COPIES for path in each.glob(name))
 
+    def has_file(self, path: Path) -> bool:
+        """Return True if a resolved path is one of the engine's files."""
+        return self._is_engine_file(path)
+
     def error(self) -> StorageError:
         """Return the error that reports `lost`. It is `StorageLost` if the store may be reopened."""
         found = f"{self.lost[0]} was deleted, moved or replaced while the store was open"

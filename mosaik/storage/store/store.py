@@ -332,6 +332,10 @@ class EngineStore:
         """See `FileGuard.copies`."""
         return self._guard.copies() if self._guard is not None else []
 
+    def has_file(self, path: Path) -> bool:
+        """See `FileGuard.has_file`."""
+        return self._guard is not None and self._guard.has_file(path)
+
     def guard_files(self) -> None:
         """Have `check` and `close` look for lost files from now on; see `FileGuard`."""
         with self._lock, self.translate_errors():

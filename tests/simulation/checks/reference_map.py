@@ -10,7 +10,7 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, limits_after
-from mosaik.groups.runtime.machine.purge_record import Begin, step_codec
+from mosaik.groups.runtime.machine.purge_state import Begin, step_codec
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata

@@ -22,7 +22,7 @@ from mosaik.errors import (
     TooManyKeys,
 )
 from mosaik.groups import Group
-from mosaik.groups.runtime.machine.purge_record import Begin
+from mosaik.groups.runtime.machine.purge_state import Begin
 from mosaik.machines import Map
 from mosaik.primitives.idempotency_key import hash_key
 from mosaik.primitives.session_header import KEY_SIZE

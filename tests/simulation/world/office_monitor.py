@@ -16,6 +16,7 @@ from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.purge_state import PurgeState
 from mosaik.groups.runtime.machine.session_table import Session, SessionTable
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations import schedule
@@ -164,6 +165,8 @@ def _state(rows: Rows, revision: int, version: int, sessions: SessionTable, time
             if isinstance(row, Session)
             else row
             for row in sessions.export().rows
+            if not isinstance(row, PurgeState)
         ],
+        "purge": sessions.purge.index,  # The tip does not follow the former members.
         "keys": replicated(sessions.keys, time_ms),
     }

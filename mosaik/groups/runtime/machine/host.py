@@ -84,7 +84,7 @@ class MachineHost:
             port, self.applier, lambda payload: self.requests.execute(None, payload)
         )
         self._is_readable = True
-        #: Called when the `PurgeRecord` may have changed.
+        #: Called when the `PurgeState` may have changed.
         self.on_purge: Callable[[], None] = lambda: None
         self.applier.sessions.on_purge = self._on_purge_step
 

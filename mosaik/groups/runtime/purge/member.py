@@ -2,15 +2,13 @@
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
-from mosaik._util.loops import run_io
 from mosaik._util.pacing import Backoff
-from mosaik.encoding.digest import short
 from mosaik.errors import (
     GroupTerminated,
     MosaikError,
@@ -24,14 +22,16 @@ from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.purge_record import (
+from mosaik.groups.runtime.machine.purge_state import (
     Claim,
     Finish,
-    PurgeRecord,
+    Forget,
+    PurgeState,
     PurgeStep,
     TurnOutcome,
 )
 from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.purge.leftovers import PurgedLog, describe_copy, find_leftovers
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.page_files import PageFiles
@@ -39,10 +39,14 @@ from mosaik.groups.runtime.snapshots.resume import may_be_durable
 from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.state_machine.protocol.state_machine import internals_of
-from mosaik.storage.store.erase import erase_pruned
+from mosaik.storage.data_dir.pages import pages_directory
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.store.erase import erase_free_space, erase_pruned
 
 if TYPE_CHECKING:
     from mosaik.groups.runtime.shipping.shipper import Shipper
+
+log = logging.getLogger("mosaik.groups")
 
 #: Seconds between two looks at a purge. It waits for the log, bonds and files, which share no event.
 POLL: Final = 0.1
@@ -93,7 +97,7 @@ def limit_texts(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 class Purger:
-    """Follows the `PurgeRecord`. It has a task only while this member may have work to do."""
+    """Follows the `PurgeState`. It has a task only while this member may have work to do."""
 
     def __init__(self, group: _Group) -> None:
         self._group: Final = group
@@ -107,16 +111,22 @@ class Purger:
         self._failed_index, self._retry_at = 0, -inf
         self._backoff: Final = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         self._retry: asyncio.TimerHandle | None = None
+        self._forgetting: Final[set[asyncio.Task[None]]] = set()
+        #: Returns the open logs of all groups of the node.
+        self.open_logs: Callable[[], Iterable[OpenedLog]] = tuple
+        #: True once this replica has left the group, and none of its files holds a value.
+        self.has_left_nothing = False
         group.host.on_purge = self._start
+        group.port.on_left_nothing = self._on_left_nothing
 
     @property
-    def record(self) -> PurgeRecord:
+    def state(self) -> PurgeState:
         return self._applier.sessions.purge
 
     @property
     def is_in_turn(self) -> bool:
         """True while this member does its part, for which it gives up the leadership."""
-        holder = self.record.holder
+        holder = self.state.holder
         return holder is not None and holder.peer == self._port.peer
 
     def is_present(self, peer: bytes) -> bool:
@@ -135,14 +145,38 @@ class Purger:
         return 2 * sum(each != without and self.is_present(each) for each in voters) > len(voters)
 
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        if tasks := [each for each in (self._task, *self._forgetting) if each is not None]:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
         if self._retry is not None:
             self._retry.cancel()
 
+    async def erase_after_leaving(self, archive: SnapshotArchive | None) -> None:
+        """Erase the free space of the deleted log. If that fails, this node stays a former member."""
+        try:
+            opened = self._require_log()
+            await opened.call(partial(erase_free_space, opened.store))
+            snapshots = await archive.names_except([]) if archive is not None else []
+            self.has_left_nothing = not snapshots and not await self._find_leftovers(archive)
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            log.warning("%s: the deleted log could not be erased: %s", self._port.name, error)
+
+    def _on_left_nothing(self, peer: bytes) -> None:
+        """At the leader, write off a peer whose goodbye says that it `has_left_nothing`."""
+        if (view := self._port.view) is not None and view.is_leader:
+            task = self._loop.create_task(self._forget(peer), name="mosaik purge")
+            self._forgetting.add(task)
+            task.add_done_callback(self._forgetting.discard)
+
+    async def _forget(self, peer: bytes) -> None:
+        with suppress(MosaikError):  # The peer then stays listed, which is safe.
+            await self._group.requests.catch_up()
+            if replicas := tuple(each for each in self.state.former if each.peer == peer):
+                await self._log(Forget(replicas))
+
     def _start(self) -> None:
-        if self.record.index and (self._task is None or self._task.done()):
+        if self.state.index and (self._task is None or self._task.done()):
             self._task = self._loop.create_task(self._run(), name="mosaik purge")
 
     async def _run(self) -> None:
@@ -150,7 +184,7 @@ class Purger:
         if self._retry is not None:
             self._retry.cancel()
         while self._may_have_work():
-            if self.record.index == self._failed_index and self._loop.time() < self._retry_at:
+            if self.state.index == self._failed_index and self._loop.time() < self._retry_at:
                 self._retry = self._loop.call_at(self._retry_at + POLL, self._start)
                 return
             with suppress(MosaikError):  # The group has no leader, or the store is closed.
@@ -158,14 +192,14 @@ class Purger:
             await asyncio.sleep(POLL)
 
     def _may_have_work(self) -> bool:
-        record, core, view = self.record, self._port.core, self._port.view
-        if not record.index or self._port.fenced.value:
+        state, core, view = self.state, self._port.core, self._port.view
+        if not state.index or self._port.fenced.value:
             return False
-        if core is None or view is None or record.holder == core.replica:
+        if core is None or view is None or state.holder == core.replica:
             return True
-        outcome = record.outcome_of(core.replica)
+        outcome = state.outcome_of(core.replica)
         # A log that reaches further back than its outcome says was put back from a copy.
-        return outcome is None or bool(outcome.error) or view.pruned_index < record.index
+        return outcome is None or bool(outcome.error) or view.pruned_index < state.index
 
     async def _try_turn(self) -> None:
         await self._group.mesh.statuses.refresh()
@@ -174,24 +208,22 @@ class Purger:
         if core is None or not self._may_have_work():
             return
         replica, configuration = core.replica, core.view.configuration
-        if self.record.holder != replica and self._may_claim(
+        if self.state.holder != replica and self._may_claim(
             configuration, is_leader=core.view.is_leader
         ):
-            await self._group.requests.log_purge_step(Claim(replica, self.record.holder))
-        if self.record.holder == replica:
-            index = self.record.index
+            await self._group.requests.log_purge_step(Claim(replica, self.state.holder))
+        if self.state.holder == replica:
+            index = self.state.index
             outcome = await self._take_turn(replica, index)
-            current = self._applier.metadata(b"").configs[-1][1]
-            gone = [it.replica for it in self.record.outcomes if not current.find(it.replica)]
-            await self._log(Finish(index, outcome, tuple(gone)))
+            await self._log(Finish(index, outcome))
 
     def _may_claim(self, configuration: Configuration, *, is_leader: bool) -> bool:
-        record, now = self.record, self._loop.time()
-        if (holder := record.holder) is not None:
+        state, now = self.state, self._loop.time()
+        if (holder := state.holder) is not None:
             if configuration.find(holder) and self.is_present(holder.peer):
                 self._held_at = now
             return now - self._held_at > self._group.leader_timeout
-        waiting = [each for each in configuration.members if not record.outcome_of(each.replica)]
+        waiting = [each for each in configuration.members if not state.outcome_of(each.replica)]
         return not is_leader or len(waiting) <= 1 or now - self._held_at > _LEADER_DELAY
 
     async def _log(self, step: PurgeStep) -> None:
@@ -207,12 +239,14 @@ class Purger:
         try:
             if self._group.shipper is not None:
                 await self._group.shipper.release(index)
-            remains = await self._replace_snapshots(replica, index)
+            leftovers = await self._replace_snapshots(replica, index)
             async with self._group.task_drain.before_transfer():
                 await self._hand_over()
                 await self._rebuild_pages(index)  # That ends the term of a sole voter too.
-            remains += await self._rewrite_store()
-            remains += await self._find_copies()
+            await self._rewrite_store()
+            archive = self._group.snapshots.require_inventory().archive
+            leftovers += await self._find_leftovers(archive)
+            remains = self._describe_remains()
         except GroupTerminated:
             raise
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
@@ -224,8 +258,12 @@ class Purger:
         if (history := internals_of(self._group.host.machine).event_history) is not None:
             history.end_holds()
         self._backoff.reset()
-        activity.record("purged", f"erased what was deleted before index {index}", index=index)
-        return TurnOutcome(replica, remains=limit_texts(remains))
+        if leftovers:
+            message = "the purge has left files that may hold deleted values"
+            activity.record("purge_failed", message, logging.ERROR, detail=leftovers[0])
+        else:
+            activity.record("purged", f"erased what was deleted before index {index}", index=index)
+        return TurnOutcome(replica, remains=limit_texts(remains), leftovers=limit_texts(leftovers))
 
     async def _replace_snapshots(self, replica: Replica, index: int) -> list[str]:
         snapshots = self._group.snapshots
@@ -245,7 +283,8 @@ class Purger:
             inventory = self._group.snapshots.require_inventory()
             if (names := await inventory.delete_before(index)) is not None:
                 url = inventory.archive.store.url
-                return [f"{name} in {url}, a snapshot that this log does not own" for name in names]
+                remedy = "delete it if no other log needs it"
+                return [f"{it} in {url} is not a snapshot of this log; {remedy}" for it in names]
             self._port.wake()
             await asyncio.sleep(POLL)
         raise SnapshotUnavailable(
@@ -273,23 +312,42 @@ class Purger:
         self._port.is_reopen_planned = False
         await files.delete_unused()
 
-    async def _rewrite_store(self) -> list[str]:
+    def _require_log(self) -> OpenedLog:
         if (opened := self._group.opened) is None:
             raise StorageUnavailable("the store is being opened; try again shortly")
-        store = opened.store
-        is_rewritten = await opened.call(partial(erase_pruned, store, opened.storage))
-        remains = [f"{path}, a copy of the store" for path in await opened.call(store.copies)]
-        if not is_rewritten and (store.needs_checks or not opened.volatile):
-            what = "the server's own files" if store.is_remote else "the free space"
-            remains.insert(0, f"{what} of its store ({opened.describe().engine})")
-        return remains
+        return opened
 
-    async def _find_copies(self) -> list[str]:
-        remains: list[str] = []
+    async def _rewrite_store(self) -> None:
+        opened = self._require_log()
+        await opened.call(partial(erase_pruned, opened.store, opened.storage))
+
+    async def _find_leftovers(self, archive: SnapshotArchive | None) -> list[str]:
+        opened, data_dir = self._require_log(), self._group.node.data_dir
+        store = opened.store
+        copies = await opened.call(lambda: [each.resolve() for each in store.copies()])
+        leftovers = [*map(describe_copy, copies)]
+        has_files = not store.is_remote and (store.needs_checks or not opened.volatile)
+        if has_files and store.rewriter is None:
+            leftovers.append(
+                f"its store ({opened.describe().engine}) cannot erase its free space; give it a "
+                "rewrite() method, or move the log to another backend with `mosaik log copy`"
+            )
+        if data_dir is None:
+            return leftovers
+        pages = pages_directory(data_dir, opened.identity.group)
+        own = PurgedLog(
+            opened,
+            snapshots=archive.directory if archive is not None else None,
+            pages=pages if self._group.page_files is not None else None,
+            copies=copies,
+        )
+        others = [each for each in self.open_logs() if each is not opened]
+        return leftovers + await find_leftovers(data_dir, own, others)
+
+    def _describe_remains(self) -> list[str]:
+        opened, remains = self._require_log(), list[str]()
+        if opened.store.is_remote and opened.store.rewriter is None:
+            remains.append(f"the server's own files of its store ({opened.describe().engine})")
         if may_be_durable(self._group.host.machine):
             remains.append("the files that its state machine keeps itself")
-        if (data_dir := self._group.node.data_dir) is not None:
-            pattern = f"applied-{short(self._port.config.group_id)}-*.backup"
-            found = await run_io(data_dir, lambda: sorted(data_dir.glob(pattern)))
-            remains += [f"{path}, which may hold commands that the group lacks" for path in found]
         return remains

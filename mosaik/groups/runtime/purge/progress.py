@@ -1,17 +1,16 @@
 """Beginning a purge, and reporting how far the members have come."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from mosaik.consensus import View
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.groups.runtime.backup_reports import BackupPurgeReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.machine.purge_record import Begin
+from mosaik.groups.runtime.machine.purge_state import Begin, Forget, PurgeState
 from mosaik.groups.runtime.machine.sweep_reports import describe_sweep
 from mosaik.groups.runtime.purge.member import POLL, limit_texts
 from mosaik.groups.runtime.snapshots.store_choice import why_no_snapshots
@@ -21,14 +20,18 @@ from mosaik.primitives.membership import Replica
 
 #: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
 _PATIENCE: Final = 15
+#: What `forget_member` takes in place of a peer id, for the former members that are only counted.
+UNLISTED: Final = "unlisted"
 _OUT_OF_REACH: Final = (
-    "backup files and exports, and the copies applied-*.backup and *.rescued",
-    "the disks of former members, and stores left behind by `mosaik log copy`",
+    "backup files, exports and stores outside the data directories",
+    "disks that were replaced, and those of former members that were written off",
     "text logs and traces",
-    "a database server's own files, versions in an object store, and a plugin's free space",
+    "a database server's own files, and versions in an object store",
     "the arguments and errors of tasks and timers that still exist",
     "free blocks and snapshots of the file system, and the memory of running processes",
 )
+_WAIT: Final = "check with `mosaik purge --status`"
+_AGAIN: Final = "Then purge again"
 
 
 class MemberPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,35 +40,46 @@ class MemberPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         peer: Its peer id in hex.
         name: Its name, or an empty string.
-        state: ``"done"``, ``"working"``, ``"waiting"`` for its turn, ``"unavailable"``, ``"removed"`` or
-            ``"failed"``. A member in one of the last three goes on by itself once it can.
+        state: ``"done"``, ``"working"``, ``"waiting"`` for its turn, ``"unavailable"``, ``"removed"``,
+            ``"failed"``, or ``"incomplete"`` if it has ``leftovers``.
+        is_former: True if it is no member any more. The next purge waits for it even if it is done.
         error: Why it has failed, or an empty string.
-        remains: The places that it found and did not erase, in words.
+        leftovers: Its files that may still hold deleted values, in words and each with its remedy.
+        remains: What it uses that no purge can reach or check, in words.
     """
 
     peer: str
     name: str
     state: str
+    is_former: bool = False
     error: str = ""
+    leftovers: tuple[str, ...] = ()
     remains: tuple[str, ...] = ()
 
 
 class PurgeReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The progress of a group's latest purge.
+    """The progress of a group's latest purge. It has succeeded only if ``is_complete``.
 
     Attributes:
         index: The log index at which it began, or 0 if the group has never been purged.
-        members: The current members, and those that were removed before they were done.
+        is_complete: True if no member or former member has a file with a value that was deleted before.
+        obstacles: Every reason why it is not complete, in words and each with its remedy.
+        members: The current members, and the former ones that may have files.
         outstanding: The peer ids of those that are not done, in hex.
-        remains: What else may hold deleted values, in words.
+        unlisted: The number of further former members, for which the list had no room.
+        remains: What no purge can reach, in words.
         has_quorum: False if too few voters are available for the purge to go on.
         pauses_commands: True if some voter is needed for a majority, so that commands wait for its rewrite.
-        backup: The progress in the continuous backup, or None if the member that reports has none.
+        backup: The progress in the continuous backup, or None if the member that reports has none. Objects
+            that only wait for the end of their retention are no obstacle.
     """
 
     index: int
+    is_complete: bool
+    obstacles: tuple[str, ...]
     members: tuple[MemberPurgeReport, ...]
     outstanding: tuple[str, ...]
+    unlisted: int
     remains: tuple[str, ...]
     has_quorum: bool
     pauses_commands: bool
@@ -98,14 +112,7 @@ async def begin_purge(running: RunningGroup, *, backups: bool = False) -> int:
         for each in list_sweeps(running)
         if each.kind in held
     ]
-    configuration = running.state.configuration.value
-    remains += [
-        f"the files of {entry.label}, which was no member when the purge began"
-        for entry in running.mesh.statuses.last_entries()
-        if configuration.of_peer(entry.peer) is None
-    ]
-    members = tuple(each.replica for each in configuration.members)
-    step = Begin(limit_texts(remains), members, bool(backups))
+    step = Begin(limit_texts(remains), bool(backups))
     return int(await running.requests.log_purge_step(step))
 
 
@@ -121,28 +128,24 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
     if view is None or not view.configuration.members:
         raise Offline("this node has not joined the group yet; try again shortly")
     configuration = view.configuration
-    members = tuple(_report_member(running, each.replica) for each in configuration.members)
-    members += tuple(
-        replace(_report_member(running, each), state="removed")
-        for each in purger.record.unfinished
-        if configuration.of_peer(each.peer) is None
+    state = purger.state
+    former = [each for each in state.former if configuration.of_peer(each.peer) is None]
+    members = (
+        *(_report_member(running, each.replica, is_former=False) for each in configuration.members),
+        *(_report_member(running, each, is_former=True) for each in former),
     )
-    backup, foreign = None, list[str]()
-    if (shipper := running.shipper) is not None and purger.record.index:
+    backup = None
+    if (shipper := running.shipper) is not None and state.index:
         backup = await shipper.report_purge(_backup_problems(running, view))
-        foreign = [
-            f"the backup of cluster {each[:10]} in {shipper.url}, which this cluster does not own"
-            for each in shipper.report().other_clusters
-        ]
-        foreign += [
-            f"the backup of group {each[:10]} in {shipper.url}, as from before a rebind"
-            for each in shipper.report().other_groups
-        ]
+    obstacles = tuple(_find_obstacles(state, members, backup))
     return PurgeReport(
-        index=purger.record.index,
+        index=state.index,
+        is_complete=not obstacles,
+        obstacles=obstacles,
         members=members,
         outstanding=tuple(each.peer for each in members if each.state != "done"),
-        remains=(*purger.record.remains, *foreign, *_OUT_OF_REACH),
+        unlisted=state.unlisted,
+        remains=_OUT_OF_REACH,
         has_quorum=purger.has_majority(configuration),
         pauses_commands=not all(
             purger.has_majority(configuration, each.peer) for each in configuration.voters
@@ -158,24 +161,93 @@ def _backup_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
     return (*own, *(reply.problems if reply is not None else ()))
 
 
-def _report_member(running: RunningGroup, replica: Replica) -> MemberPurgeReport:
-    peer, record = replica.peer, running.purger.record
+def _report_member(
+    running: RunningGroup, replica: Replica, *, is_former: bool
+) -> MemberPurgeReport:
+    peer, purge = replica.peer, running.purger.state
     is_own = peer == running.node.peer
     entry = running.node.entry().entry if is_own else running.mesh.statuses.entry(peer)
-    outcome = None if record.holder == replica else record.outcome_of(replica)
-    if outcome is not None:
-        state = "failed" if outcome.error else "done"
+    outcome = None if purge.holder == replica else purge.outcome_of(replica)
+    if outcome is not None and outcome.is_clean:
+        state = "done"
+    elif is_former:
+        state = "removed"
+    elif outcome is not None:
+        state = "failed" if outcome.error else "incomplete"
     elif not running.purger.is_present(peer):
         state = "unavailable"
     else:
-        state = "working" if record.holder == replica else "waiting"
+        state = "working" if purge.holder == replica else "waiting"
     return MemberPurgeReport(
         peer=peer.hex(),
         name=entry.name if entry else "",
         state=state,
+        is_former=is_former,
         error=outcome.error if outcome else "",
+        leftovers=outcome.leftovers if outcome else (),
         remains=outcome.remains if outcome else (),
     )
+
+
+def _find_obstacles(
+    state: PurgeState, members: Iterable[MemberPurgeReport], backup: BackupPurgeReport | None
+) -> Iterator[str]:
+    if not state.index:
+        yield "this group has never been purged; run `mosaik purge`"
+        return
+    for member in members:
+        yield from _obstacles_of_member(member)
+    if state.unlisted:
+        yield (
+            f"{state.unlisted:,} earlier former members are not listed, and may have their files; delete "
+            f"the files of all nodes that are no members, and run `mosaik member forget {UNLISTED}`"
+        )
+    yield from state.unfinished
+    if backup is not None:
+        yield from _obstacles_of_backup(backup)
+
+
+def _obstacles_of_member(member: MemberPurgeReport) -> Iterator[str]:
+    peer = member.peer[:10]
+    if member.state == "removed":
+        yield (
+            f"{peer} is a former member that may have its files; start it, or delete them and run "
+            f"`mosaik member forget {peer}`"
+        )
+    elif member.state == "unavailable":
+        yield f"{peer} is unavailable; start it, or remove the problem that `mosaik status` shows"
+    elif member.state == "failed":
+        yield f"{peer} failed with {member.error}; remove the cause. {_AGAIN}"
+    elif member.state == "incomplete":
+        yield from (f"on {peer}: {each}. {_AGAIN}" for each in member.leftovers)
+    elif member.state != "done":
+        yield f"{peer} has not finished its turn, which needs a quorum; wait, and {_WAIT}"
+
+
+def _obstacles_of_backup(backup: BackupPurgeReport) -> Iterator[str]:
+    name = f"the backup in {backup.url}"
+    if backup.state == "failed":
+        yield (
+            f"{name} may STILL hold erased values ({backup.error}); remove the problem that "
+            f"`mosaik status` shows, and {_WAIT}"
+        )
+    elif backup.state == "working":
+        yield f"{name} may STILL hold erased values; wait, and {_WAIT}"
+    for prefix in backup.other_chains:
+        yield (
+            f"{name} has objects of another cluster or id of this group, which never expire; delete "
+            f"those whose names begin with {prefix}, unless that cluster still runs and needs its own URL"
+        )
+
+
+async def forget_member(running: RunningGroup, peer: bytes | None) -> None:
+    """Write off a former member, or for None those that are only counted. A repeat changes nothing."""
+    await catch_up(running)
+    state = running.purger.state
+    replicas = tuple(each for each in state.former if each.peer == peer)
+    step = Forget(replicas, state.unlisted if peer is None else 0)
+    if step != Forget():
+        await running.requests.log_purge_step(step)
 
 
 async def follow_purge(index: int, ask: Callable[[], Awaitable[PurgeReport]]) -> PurgeReport:
@@ -184,10 +256,14 @@ async def follow_purge(index: int, ask: Callable[[], Awaitable[PurgeReport]]) ->
     while True:
         report = await ask()
         states = {each.state for each in report.members}
-        if report.backup is not None and report.backup.state == "working" and "done" in states:
+        if (
+            report.backup is not None
+            and report.backup.state == "working"
+            and states & {"done", "incomplete"}
+        ):
             states.add("working")
         is_current = report.index >= index
-        if is_current and states <= {"done", "failed"}:
+        if is_current and states <= {"done", "failed", "incomplete"}:
             return report
         if report.has_quorum and (not is_current or states & {"working", "waiting"}):
             idle = 0

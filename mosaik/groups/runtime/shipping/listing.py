@@ -30,12 +30,12 @@ class Listing:
         self.corrupt: Final = self.objects & corrupt
         chains = by_chain(self.objects - self.corrupt)
         self.own: Final = chains.pop(chain, Coverage())
-        self.other_keys: Final = [it for name, it in chains.items() if self._is_ours(name)]
-        self.foreign: Final = [it for name, it in chains.items() if not self._is_ours(name)]
+        self.other_keys: Final = [it for name, it in chains.items() if self.is_ours(name)]
+        self.foreign: Final = [it for name, it in chains.items() if not self.is_ours(name)]
         self.other_groups: Final = sorted({name.group for name in chains} - {chain.group})
         self.other_clusters: Final = sorted({name.cluster for name in chains} - {chain.cluster})
         self.lacks_key: Final = not chain.key and any(
-            name.key and (self._is_ours(name) or not self.own.bases) for name in chains
+            name.key and (self.is_ours(name) or not self.own.bases) for name in chains
         )
         """True if this member would put plain objects beside encrypted ones.
 
@@ -63,8 +63,9 @@ class Listing:
 
     def before(self, index: int) -> list[BackupObject]:
         """Return this cluster's objects, under any key, that hold something from before ``index``."""
-        return [it for it in self.objects if self._is_ours(it.chain) and it.after < index]
+        return [it for it in self.objects if self.is_ours(it.chain) and it.after < index]
 
-    def _is_ours(self, chain: Chain) -> bool:
+    def is_ours(self, chain: Chain) -> bool:
+        """Return True for a chain of this cluster and group id, under any encryption key."""
         # A copy of the disks that was rebound has this cluster's id, and may be running.
         return (chain.group, chain.cluster) == (self.chain.group, self.chain.cluster)

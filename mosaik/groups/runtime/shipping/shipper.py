@@ -188,7 +188,7 @@ class Shipper:
         purge, now_ms = self._group.host.applier.sessions.purge, self._group.log_time()
         listing = self._progress.listing
         report = status.describe_purge(self.url, self._schedule, listing, purge, now_ms, problems)
-        return replace(report, has_other_chains=bool(listing and listing.foreign))
+        return replace(report, other_chains=status.other_chains(listing) if listing else ())
 
     def _lag(self) -> float:
         listing, now = self._progress.listing, self._loop.time()

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from mosaik.groups.runtime.backup_reports import BackupPurgeReport, BackupReport, RestorableRange
-from mosaik.groups.runtime.machine.purge_record import PurgeRecord
+from mosaik.groups.runtime.machine.purge_state import PurgeState
 from mosaik.groups.runtime.shipping.listing import Listing
 from mosaik.groups.runtime.shipping.schedule import Schedule
 
@@ -67,11 +67,17 @@ def find_problems(listing: Listing, now_ms: int, started_ms: float = 0) -> Probl
     return found
 
 
+def other_chains(listing: Listing) -> tuple[str, ...]:
+    """Return how the names of the objects begin that no purge of this cluster deletes."""
+    chains = {each.chain for each in listing.objects if not listing.is_ours(each.chain)}
+    return tuple(sorted(each.prefix for each in chains)[:_MAX_LISTED])
+
+
 def describe_purge(
     url: str,
     schedule: Schedule,
     listing: Listing | None,
-    purge: PurgeRecord,
+    purge: PurgeState,
     now_ms: int,
     problems: Iterable[str],
 ) -> BackupPurgeReport:

@@ -186,6 +186,7 @@ class _Scan:
                 self.sessions.start_cluster(entry.time_ms)
             self.metadata = advance_metadata(self.metadata, entry)
             if entry.kind is EntryKind.CONFIG:
+                self.sessions.change_configuration(self.metadata)
                 self.sessions.keys.change_limits(limits_after(self.metadata), entry.time_ms)
             header = entry.session if entry.kind is EntryKind.COMMAND else None
             if header and self.sessions.admit(header, entry.index, entry.time_ms) is None:

@@ -1,23 +1,21 @@
 """Purges of groups in this process, with a planted bug for each place that holds a deleted value."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from mosaik import Machine, Network, SnapshotPolicy, backfill, command
-from mosaik.config import MIN_ROW_MEMORY
+from mosaik import Machine, backfill, command
 from mosaik.coordination import KV, watch
 from mosaik.errors import Compacted, ConfigError, Rejected, ResultUnavailable
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.keys.table import KeyTable
-from mosaik.groups.runtime.machine.purge_record import (
+from mosaik.groups.runtime.machine.purge_state import (
     Begin,
     Claim,
     Finish,
-    PurgeRecord,
+    PurgeState,
     TurnOutcome,
 )
 from mosaik.groups.runtime.machine.session_table import SessionTable
@@ -34,81 +32,10 @@ from mosaik.storage.backends.lmdb import engine as lmdb_engine
 from mosaik.storage.backends.saved_copy import rename_synced
 from mosaik.storage.snapshots import file
 from mosaik.storage.store.store import EngineStore
-from tests.groups.fakes import KEY, fast
+from tests.groups.runtime.purge.nodes import Nodes
 from tests.groups.runtime.purge.people import BACKENDS, MARK, People, add_until, holders
 from tests.planting import Change, edits, skips
 from tests.waiting import until
-
-
-class Nodes:
-    """Nodes that are named after their backends. The one on SQLite keeps its rows in a file."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.networks: dict[str, Network] = {}
-        self.groups: dict[str, Any] = {}
-        self.voters = 1
-        self.settings: dict[str, Any] = {}
-
-    async def start(self, *backends: str, machine: Any = People, **options: Any) -> Any:
-        self.voters = max(self.voters, len(backends))
-        config = fast(
-            bootstrap_expect=self.voters,
-            election_timeout=1,
-            forward_timeout=20,
-            query_timeout=20,
-            **self.settings,
-        )
-        for name in backends:
-            pytest.importorskip({"sqlite": "sqlite3", "rocksdb": "rocksdict"}.get(name, name))
-            peers = [each.addresses[0] for each in self.networks.values()]
-            network = self.networks[name] = Network(
-                "purge",
-                data_dir=self.directory / name,
-                listen="127.0.0.1:0",
-                bootstrap=peers,
-                **options,
-            )
-            await network.start()
-            self.groups[name] = (
-                network.groups()
-                .with_key(KEY)
-                .with_row_storage("file" if name == "sqlite" else "memory", memory=MIN_ROW_MEMORY)
-                .with_snapshots(SnapshotPolicy(keep=2))
-                .with_consensus_config(config)
-                .with_state_machine(machine())
-                .with_log_storage(name)
-                .join()
-            )
-        for group in self.groups.values():
-            await group.when().online()
-        return self.groups[backends[0]]
-
-    async def stop(self, name: str) -> None:
-        await self.networks.pop(name).close()
-        del self.groups[name]
-
-    async def store_and_delete(self) -> None:
-        first = next(iter(self.groups.values()))
-        await first.execute(People.put(MARK), idempotency_key="first")
-        for group in self.groups.values():
-            await group.query(People.totals())
-            await group.snapshot()
-            if (files := group._running.page_files) is not None and files.has_rows:
-                await files._job
-        # Without a session, so that the first command's result stays cached.
-        await first._running.requests.execute(People.erase(MARK))
-
-    def snapshots(self, name: str) -> list[Path]:
-        return sorted((self.directory / name / "snapshots").glob("*.snap"))
-
-
-@pytest.fixture
-async def nodes(tmp_path: Path) -> AsyncIterator[Nodes]:
-    nodes = Nodes(tmp_path)
-    yield nodes
-    for name in [*nodes.networks]:
-        await nodes.stop(name)
 
 
 async def first_event(group: Any, since: int = 0) -> object:
@@ -121,7 +48,7 @@ async def first_event(group: Any, since: int = 0) -> object:
 async def check_sole_member(nodes: Nodes) -> None:
     group = await nodes.start("sqlite")
     await nodes.store_and_delete()
-    assert not (await group.purge()).outstanding, "the purge is incomplete"
+    assert (await group.purge()).is_complete, "the purge is incomplete"
     assert not holders(nodes.directory), "the purge is incomplete"
     assert await first_event(group) is Compacted, "the purge is incomplete"
     assert len(nodes.snapshots("sqlite")) == 2
@@ -139,10 +66,10 @@ async def test_learner_that_was_removed_before_purge_erases_value_on_return(node
     await nodes.store_and_delete()
     await nodes.stop("sqlite")
     await until(lambda: not group._running.view.configuration.learners, 60)
-    assert not (await group.purge()).outstanding
+    assert (await group.purge()).outstanding
     assert holders(nodes.directory)
     await nodes.start("sqlite")
-    await until(lambda: len(group._running.purger.record.outcomes) == 2, 60)
+    await until(lambda: len(group._running.purger.state.outcomes) == 2, 60)
     assert not holders(nodes.directory)
 
 
@@ -158,8 +85,8 @@ async def test_learner_that_is_removed_before_its_turn_stays_outstanding(nodes: 
     await group.remove(peer)
     assert (await report_purge(group._running)).outstanding == (peer.hex(),)
     report = await group.purge()
-    assert not report.outstanding
-    assert peer.short in report.remains[0]
+    assert report.outstanding == (peer.hex(),)
+    assert f"mosaik member forget {peer.short}" in report.obstacles[0]
 
 
 BUGS = {
@@ -256,11 +183,11 @@ async def test_absent_member_purges_when_it_returns(nodes: Nodes, is_removed: bo
     if is_removed:
         await group.remove(peer)
     report = await group.purge()
-    assert report.outstanding == (() if is_removed else (peer.hex(),))
+    assert report.outstanding == (peer.hex(),)
     assert report.pauses_commands
     assert {each.split("/")[0] for each in holders(nodes.directory)} == {"sqlite"}
     returned = await nodes.start("sqlite")
-    await until(lambda: len(group._running.purger.record.outcomes) == 3)
+    await until(lambda: len(group._running.purger.state.outcomes) == 3)
     assert not holders(nodes.directory)
     assert await returned.query(People.totals()) == (1, 300)
 
@@ -312,7 +239,7 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
     group = await nodes.start("lmdb")
     await group.execute(People.add())
     await group.purge()
-    await until(lambda: [each.error for each in group._running.purger.record.outcomes] == [""])
+    await until(lambda: [each.error for each in group._running.purger.state.outcomes] == [""])
     assert group._running.activity.counters.store_failures == 1
     assert (await group.execute(People.add())).result == 2
 
@@ -321,12 +248,12 @@ async def test_copies_that_may_hold_commands_are_named_and_kept(nodes: Nodes) ->
     group = await nodes.start("sqlite")
     backup = nodes.directory / "sqlite" / f"applied-{group.id.short}-00-7.backup"
     rescued = next(nodes.directory.rglob("*.db")).with_name("mosaik-x.rescued")
-    backup.touch()
+    backup.write_text(MARK)
     rescued.mkdir()
     (member,) = (await group.purge()).members
     for path in backup, rescued:
         assert path.exists()
-        assert any(path.name in each for each in member.remains)
+        assert any(path.name in each for each in member.leftovers)
 
 
 @pytest.mark.slow_variants
@@ -338,7 +265,7 @@ async def test_purged_encrypted_store_restarts_without_another_turn(
     group = await nodes.start(backend, encryption_key=key)
     await nodes.store_and_delete()
     (member,) = (await group.purge()).members
-    assert (member.state, member.remains) == ("done", ())
+    assert (member.state, member.leftovers) == ("done", ())
     snapshots = nodes.snapshots(backend)
     await nodes.stop(backend)
     group = await nodes.start(backend, encryption_key=key)
@@ -378,7 +305,7 @@ async def test_unfinished_backfill_is_named(nodes: Nodes) -> None:
 
     group = await nodes.start("sqlite", machine=Stuck)
     await group.execute(Stuck.begin())
-    assert "the backfill visit had not ended" in (await group.purge()).remains[0]
+    assert "the backfill visit had not ended" in (await group.purge()).obstacles[0]
 
 
 async def test_machine_without_snapshots_is_refused(nodes: Nodes) -> None:
@@ -394,6 +321,6 @@ async def test_machine_without_snapshots_is_refused(nodes: Nodes) -> None:
 
 def test_turn_of_earlier_purge_does_not_count_for_later_one() -> None:
     one, other = (Replica(name * 32, bytes(16), 0) for name in (b"a", b"b"))
-    record = PurgeRecord().after(Begin(), 1).after(Claim(one, None), 2).after(Begin(), 3)
+    record = PurgeState().after(Begin(), 1).after(Claim(one, None), 2).after(Begin(), 3)
     assert record.after(Claim(other, None), 4).holder == one
-    assert record.after(Finish(1, TurnOutcome(one)), 4) == PurgeRecord(3)
+    assert record.after(Finish(1, TurnOutcome(one)), 4) == PurgeState(3)

@@ -21,7 +21,7 @@ from mosaik.groups.results import Pending, resolve_batch, result_unavailable
 from mosaik.groups.runtime.machine import session_table
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.idempotency import MAX_RESULT_BYTES
-from mosaik.groups.runtime.machine.purge_record import Begin, step_codec
+from mosaik.groups.runtime.machine.purge_state import Begin, step_codec
 from mosaik.groups.runtime.machine.replay.repeats import RepeatFilter
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.purge.member import Purger

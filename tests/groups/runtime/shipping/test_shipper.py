@@ -234,9 +234,10 @@ async def test_group_in_memory_begins_a_new_chain_and_names_the_old(members: Mem
     await add(group)
     report = await group.purge(backups=True)
     assert names < {*members.objects}
-    assert any(cluster[:10] in each for each in report.remains)
+    assert any(cluster[:10] in each for each in report.obstacles)
     assert report.backup is not None
-    assert report.backup.has_other_chains
+    assert not report.is_complete
+    assert report.backup.other_chains
     assert (backup := (await group.inspect()).backup) is not None
     assert backup.other_clusters == (cluster[:16],)
 
