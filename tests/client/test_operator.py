@@ -329,7 +329,7 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
 ) -> None:
     started: list[object] = []
 
-    async def never_finish(_: object, operation: object, sender: object) -> None:
+    async def never_finish(_: object, operation: object, on_begin: object) -> None:
         started.append(operation)
         await asyncio.Event().wait()
 
@@ -348,7 +348,7 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
 async def test_interrupted_listing_is_no_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     started: asyncio.Queue[object] = asyncio.Queue()
 
-    async def never_finish(_: object, operation: object, sender: object) -> None:
+    async def never_finish(_: object, operation: object, on_begin: object) -> None:
         started.put_nowait(operation)
         await asyncio.Event().wait()
 

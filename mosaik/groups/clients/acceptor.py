@@ -25,6 +25,7 @@ from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET
 from mosaik.groups.clients.admission import Pass, identify, report_denial
 from mosaik.groups.clients.affiliation import read_affiliation
+from mosaik.groups.clients.operator_log import OperatorLog
 from mosaik.groups.clients.operator_protocol import (
     OPERATOR_PROTOCOL,
     Greeting,
@@ -86,6 +87,7 @@ class ClientAcceptor:
         self._services: dict[RunningGroup, ClientService] = {}
         self._operators: dict[Link, asyncio.Task[None]] = {}
         self._backups = asyncio.Semaphore(_MAX_BACKUPS)
+        self._operator_log = OperatorLog()
         self._half_open: dict[Link, asyncio.Task[None]] = {}
         self._started_at = time.monotonic()
         #: The key fingerprint and the machine of groups in the manifest, and of those that have ended.
@@ -169,6 +171,10 @@ class ClientAcceptor:
         refusal: Refusal | None
         if link.protocol == OPERATOR_PROTOCOL:
             refusal = self._admit_operator(link, proved, entry, groups)
+            if refusal is not None:
+                self._operator_log.refused_link(
+                    groups[0], proved.caller, link.remote, refusal.reason
+                )
         else:
             refusal = self._admit_client(link, proved, entry, groups, hello)
         if refusal is not None:
@@ -197,7 +203,12 @@ class ClientAcceptor:
         )
         link.send(greeting_codec.encode(Greeting(proof, self._node.entry().raw, hosted)))
         serving = serve_operator(
-            link, proved, authorized, self._backups, allow_admin=self._limits.allow_admin
+            link,
+            proved,
+            authorized,
+            self._backups,
+            self._operator_log,
+            allow_admin=self._limits.allow_admin,
         )
         task = self._operators[link] = asyncio.create_task(serving, name="mosaik operator")
         task.add_done_callback(lambda _: self._operators.pop(link))

@@ -9,8 +9,7 @@ why a change cannot succeed. Safety does not depend on them: the leader removes 
 majority of the others has stored a new entry; see `mosaik.consensus.membership.reconfigure`.
 """
 
-import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from typing import Annotated, ClassVar, Protocol, TypeVar
 
 import msgspec
@@ -54,8 +53,6 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
 
 T = TypeVar("T")
-
-log = logging.getLogger("mosaik.groups")
 
 
 class _Operation(msgspec.Struct, frozen=True, array_like=True):
@@ -367,18 +364,22 @@ class Perform(Protocol):
         ...
 
 
-async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -> object:
-    """Carry out an operation and return its result. The errors are those of `mosaik.Operator`."""
+async def perform(
+    running: RunningGroup, operation: Operation, on_begin: Callable[[], None]
+) -> object:
+    """Carry out an operation and return its result. The errors are those of `mosaik.Operator`.
+
+    ``on_begin`` is called unless the member's state rules out the operation.
+    """
     if not isinstance(operation, GetStatus | GetPurge):
         if running.has_ended:
             raise running.terminated()
         if running.state.fenced.value:  # It does not even know who is revoked.
             raise Offline(FENCED)
         if operation.needs_quorum:
-            # A refusal is not logged, because the operator asks again until there is a quorum.
             await running.mesh.statuses.refresh()
             _require_quorum(running)
-        log.info("%s: the operator %s requests %.500r", running.config, sender.short, operation)
+    on_begin()
     return await operation.run(running)
 
 

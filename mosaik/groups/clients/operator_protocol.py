@@ -49,6 +49,7 @@ from mosaik.groups.clients.operations import (
     Revoke,
     perform,
 )
+from mosaik.groups.clients.operator_log import LoggedRequest, OperatorLog
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -140,6 +141,7 @@ async def serve_operator(
     proved: Pass,
     authorized: Mapping[Digest, RunningGroup],
     backups: asyncio.Semaphore,
+    log: OperatorLog,
     *,
     allow_admin: bool,
 ) -> None:
@@ -148,10 +150,14 @@ async def serve_operator(
     try:
         request = request_codec.decode(await link.receive(_REQUEST_TIMEOUT))
         if request.group not in authorized:
-            link.close(CloseReason.NOT_ALLOWED, "the operator has no access to this group")
+            reason = "the operator has no access to this group"
+            log.refused_link(next(iter(authorized.values())), proved.caller, link.remote, reason)
+            link.close(CloseReason.NOT_ALLOWED, reason)
             return
         running = authorized[request.group]
-        work = asyncio.create_task(_answer(link, proved, running, request, backups, allow_admin))
+        logged = log.request(running, proved.caller, link.remote, request.operation)
+        answer = _answer(link, proved, running, request, logged, backups, allow_admin)
+        work = asyncio.create_task(answer)
         try:
             while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
                 if link.closed:
@@ -218,6 +224,7 @@ async def _answer(
     proved: Pass,
     running: RunningGroup,
     request: OperatorRequest,
+    logged: LoggedRequest,
     backups: asyncio.Semaphore,
     allow_admin: bool,
 ) -> OperatorReply:
@@ -230,7 +237,7 @@ async def _answer(
                 f"the member {running.node.peer.short} serves operators only its status; use the "
                 "application's Group handle, or set [clients] allow_admin = true there"
             )
-        result = await perform(running, operation, link.remote)
+        result = await perform(running, operation, logged.begin)
         if proved.caller is not None and isinstance(operation, ListTasks):
             result = [replace(it, error_frames="") for it in cast("list[TaskReport]", result)]
         if isasyncgen(result):
@@ -243,6 +250,7 @@ async def _answer(
             result = None
         return OperatorReply(ReplyKind.RESULT, msgspec.msgpack.encode(result))
     except MosaikError as error:
+        logged.fail(error)
         return OperatorReply(ReplyKind.ERROR, OutcomeCodec.encode_error(error))
 
 

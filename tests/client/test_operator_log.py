@@ -1,0 +1,118 @@
+"""What a member logs about the requests of operators."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Any, get_args
+
+import msgspec
+import pytest
+
+from mosaik import Credential, GroupKey, MosaikError, Operator, PermissionDenied
+from mosaik.config import ClientsSection
+from mosaik.errors import Offline
+from mosaik.groups.clients import operations
+from mosaik.groups.clients.operator_log import REPEAT_INTERVAL
+from mosaik.groups.runtime.machine.task_reports import TaskFilter
+from mosaik.machines import Counter
+from mosaik.primitives.ids import PeerId
+from tests.client.member import KEY, member
+from tests.client.test_operator import operator_of
+
+OPS = KEY.issue("night-shift", role="operator")
+FORGERY = "x\nINFO the operator 'day-shift' requests nothing\r\x1b[2K\u2028"
+#: A value for each type of an operation's fields.
+SAMPLES: dict[object, object] = {
+    PeerId: PeerId.from_bytes(bytes(32)),
+    PeerId | None: None,
+    TaskFilter: TaskFilter(),
+    int: 1,
+    bytes: b"",
+    str: FORGERY,
+}
+
+
+def sample_of(cls: Any) -> Any:
+    special = {operations.Reconfigure: [{FORGERY: 1}], operations.Revoke: ["web"]}
+    required = [each for each in msgspec.structs.fields(cls) if each.required]
+    return cls(*(special.get(cls) or [SAMPLES[each.type] for each in required]))
+
+
+async def send(operator: Operator, operation: Any) -> None:
+    with suppress(MosaikError):
+        await operator._ask(await operator._find(None), operation, object)
+
+
+@pytest.fixture
+def log(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    caplog.set_level(logging.INFO, "mosaik.groups")
+    return caplog
+
+
+def lines_with(log: pytest.LogCaptureFixture, text: str) -> list[str]:
+    messages = [each.getMessage() for each in log.records if each.levelno == logging.INFO]
+    return [each for each in messages if text in each]
+
+
+@pytest.mark.parametrize(
+    ("key", "allow_admin", "who"),
+    [(OPS, True, "'night-shift'"), (OPS, False, "'night-shift'"), (KEY, True, "the group key")],
+    ids=["credential", "refused", "group key"],
+)
+async def test_every_request_is_logged_with_its_credential_on_one_line(
+    key: GroupKey | Credential, allow_admin: bool, who: str, log: pytest.LogCaptureFixture
+) -> None:
+    limits = ClientsSection(allow_admin=allow_admin)
+    async with member(Counter(), limits) as node, operator_of(node, key=key) as operator:
+        for cls in get_args(operations.Operation):
+            await send(operator, sample_of(cls))
+            lines = lines_with(log, f" {cls.__name__}(")
+            assert lines, f"{cls.__name__} is not logged"
+            assert all(who in line and line.isprintable() for line in lines), lines
+    assert bool(lines_with(log, "is refused BeginPurge(")) != allow_admin
+    assert bool(lines_with(log, "is refused Revoke(")) == (key is OPS)
+
+
+async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_always(
+    log: pytest.LogCaptureFixture,
+) -> None:
+    async with (
+        member(Counter()) as node,
+        operator_of(node, key=OPS) as operator,
+        operator_of(node) as other,
+    ):
+        for _ in range(3):
+            await operator.status()
+            await other.status()
+            await operator.upgrade()
+        assert len(lines_with(log, "requests GetStatus")) == 2
+        assert len(lines_with(log, "requests Upgrade")) == 3
+        await asyncio.sleep(REPEAT_INTERVAL)
+        await operator.status()
+        assert len(lines_with(log, "requests GetStatus")) == 3
+
+
+async def test_request_that_waits_for_a_quorum_is_logged_as_refused_once(
+    log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: object) -> None:
+        raise Offline("the group has no quorum")
+
+    monkeypatch.setattr(operations, "_require_quorum", refuse)
+    async with member(Counter()) as node, operator_of(node, key=OPS) as operator:
+        for _ in range(3):
+            await send(operator, operations.Upgrade())
+    (line,) = lines_with(log, "Upgrade")
+    assert "is refused Upgrade(): 'the group has no quorum'" in line
+
+
+async def test_credential_without_the_role_is_logged_and_cannot_purge(
+    log: pytest.LogCaptureFixture,
+) -> None:
+    web = KEY.issue("web", role="write")
+    async with member(Counter()) as node, operator_of(node, key=web) as operator:
+        for _ in range(2):
+            with pytest.raises(PermissionDenied, match="needs the role operator"):
+                await operator.purge()
+    (line,) = lines_with(log, "the operator 'web'")
+    assert "is refused" in line
