@@ -4,19 +4,22 @@ Arguments override environment variables, which override the file, which overrid
 variable for a setting is `MOSAIK_<SECTION>__<NAME>`, and lists in variables are comma-separated.
 docs/reference/configuration.md describes each setting.
 
+There is one exception. Processes inherit variables, so no variable replaces a credential that the file names.
+
 An unknown setting is an error. The message names its source and the most similar known setting.
 """
 
 import os
 import re
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self, cast, get_args, get_origin
 
 import msgspec
 from msgspec.structs import asdict, replace
 
+from mosaik._util.secret_file import holds_credential
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
@@ -276,16 +279,16 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             arguments: Overrides, keyed by `section.name`. None values are ignored.
 
         Raises:
-            ConfigError: The file cannot be read, or a setting is unknown or has the wrong type.
+            ConfigError: The file cannot be read, or a setting is unknown or has the wrong type. Or the
+                file and a variable name different credentials.
         """
         environ = os.environ if environ is None else environ
         path = path or environ.get(PATH_VARIABLE)
         sections: dict[str, dict[str, Any]] = {name: {} for name in _SECTIONS}
-        for layer in (
-            _from_file(Path(path)) if path else (),
-            _from_environment(environ),
-            _from_arguments(arguments or {}),
-        ):
+        in_file = [*_from_file(Path(path))] if path else []
+        given = [*_from_arguments(arguments or {})]
+        variables = _keep_credentials(in_file, [*_from_environment(environ)], given)
+        for layer in (in_file, variables, given):
             for setting in layer:
                 value = setting.validated()
                 section, _, group = setting.section.partition(".")
@@ -381,6 +384,78 @@ class _Setting(NamedTuple):
             raise ConfigError(
                 f"{self.source}: [{self.section}] {self.name}: {error}{hint}"
             ) from error
+
+
+def names_credential(path: str | os.PathLike[str]) -> bool | None:
+    """Return True if a file names a credential, and else None if one of its key files cannot be read.
+
+    Raises:
+        ConfigError: The file itself cannot be read.
+    """
+    kinds = {holds_credential(each) for each in _key_files(_from_file(Path(path))).values()}
+    return True if True in kinds else None if None in kinds else False
+
+
+def without_group_keys(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables without those that name a group key."""
+    unwanted = {each.source for each in _group_keys([*_from_environment(environ)])}
+    return {name: value for name, value in environ.items() if name not in unwanted}
+
+
+def _is_key_file(setting: _Setting) -> bool:
+    return setting.name == "key_file" and setting.section.partition(".")[0] in ("group", "groups")
+
+
+def _key_files(settings: Iterable[_Setting]) -> dict[str, str]:
+    """Return the key file of each group, by its section."""
+    return {each.section: each.validated() for each in settings if _is_key_file(each)}
+
+
+def _group_keys(variables: list[_Setting]) -> list[_Setting]:
+    """Return the variables that name a group key, and the other variables of such a named group.
+
+    A file that cannot be read counts as a group key, because a restricted process should not read one.
+    """
+    keys = _key_files(variables)
+    sections = {section for section, path in keys.items() if not holds_credential(path)}
+    return [
+        each
+        for each in variables
+        if each.section in sections and (_is_key_file(each) or each.section != "group")
+    ]
+
+
+def _keep_credentials(
+    in_file: list[_Setting], variables: list[_Setting], given: list[_Setting]
+) -> list[_Setting]:
+    """Return the variables that apply. Raise `ConfigError` if one might still replace a credential."""
+    named = _key_files(in_file)
+    if not named or not _key_files(variables):
+        return variables
+    if any(map(holds_credential, named.values())):
+        unwanted = _group_keys(variables)
+        variables = [each for each in variables if each not in unwanted]
+    # A node's file often names the key for development, which its image replaces.
+    is_for_node = any(
+        each.section in ("storage", "consensus") or each.name in ("listen", "data_dir")
+        for each in in_file
+    )
+    for variable in filter(_is_key_file, variables):
+        own = named.get(variable.section)
+        if own is None or variable.section in _key_files(given):
+            continue
+        if os.path.realpath(own) == os.path.realpath(variable.value):
+            continue
+        is_credential = holds_credential(own)
+        conflict = f"{variable.source} names {variable.value}, but {in_file[0].source} names"
+        remedy = "unset the variable, or remove key_file from the file"
+        if is_credential:
+            raise ConfigError(f"{conflict} the credential {own}; {remedy}")
+        if is_credential is None and not (is_for_node or holds_credential(variable.value)):
+            raise ConfigError(
+                f"{conflict} {own}, which cannot be read and may be a credential; provide it, {remedy}"
+            )
+    return variables
 
 
 def _from_file(path: Path) -> Iterator[_Setting]:

@@ -21,6 +21,10 @@ from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
+#: The start of a credential as text.
+CREDENTIAL_MARK: Final = "mosaik-credential-1."
+#: The bytes of a file in which that mark is sought.
+_MAX_PEEK: Final = 4096
 _HINT: Final = (
     "; or, if the file's group is trusted (as with fsGroup in Kubernetes), set allow_group_access "
     f"({_VARIABLE}=true)"
@@ -130,6 +134,18 @@ def read_secret_file(
     file = KeyFile(path, what, limit=limit, allow_group_access=allow_group_access)
     file.require_private()
     return file.content
+
+
+def holds_credential(path: str | Path) -> bool | None:
+    """Tell a credential's file from that of a group key, or return None if it cannot be read.
+
+    A pipe gives None too, because reading would empty it.
+    """
+    with contextlib.suppress(OSError, ValueError):
+        if os.path.isfile(path):
+            with open(path, "rb") as file:
+                return file.read(_MAX_PEEK).lstrip().startswith(CREDENTIAL_MARK.encode())
+    return None
 
 
 def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:

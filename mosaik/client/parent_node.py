@@ -3,20 +3,26 @@
 One environment variable names the node's configuration file, and the options that concern a client. It
 holds paths and addresses, and no secret. The usual variables would not do, because they would also
 override the file of a client for another cluster.
+
+The node hands down its group key as a default only. A credential that the command names, in a file or a
+variable, always comes first. So does a key file that cannot be read, because it may be a credential.
 """
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from mosaik._system.locked_files import LockedFiles
-from mosaik.config import PATH_VARIABLE, Config
+from mosaik._util.secret_file import holds_credential
+from mosaik.config import PATH_VARIABLE, Config, names_credential, without_group_keys
 from mosaik.errors import ConfigError
 from mosaik.transport.address import HostPort
 
 _VARIABLE: Final = "MOSAIK_PARENT_NODE"
+_KEY_VARIABLE: Final = "MOSAIK_GROUP__KEY_FILE"
 _PASSED_ON: Final = (
     "network.bootstrap",
     "network.allow_group_access",
@@ -32,6 +38,8 @@ class _ParentNode(msgspec.Struct, frozen=True):
     #: The ``MOSAIK_CONFIG`` that the command inherits. Another value is the command's own choice.
     inherited_file: str | None = None
     witness_files: LockedFiles | None = None
+    #: Likewise, the ``MOSAIK_GROUP__KEY_FILE`` that the command inherits.
+    inherited_key: str | None = None
 
 
 def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -49,7 +57,19 @@ def describe_node(
 ) -> dict[str, str]:
     """Return the environment variables for the command of a node with this file and these overrides."""
     inherited_file = os.environ.get(PATH_VARIABLE)
-    node = _ParentNode(config_file, client_arguments(arguments), inherited_file, witness_files)
+    with suppress(ConfigError):
+        if inherited_file and names_credential(inherited_file) is not False:
+            is_own = config_file and os.path.realpath(inherited_file) == os.path.realpath(
+                config_file
+            )
+            inherited_file = inherited_file if is_own else None
+    node = _ParentNode(
+        config_file,
+        client_arguments(arguments),
+        inherited_file,
+        witness_files,
+        os.environ.get(_KEY_VARIABLE),
+    )
     return {_VARIABLE: msgspec.json.encode(node).decode()}
 
 
@@ -75,15 +95,33 @@ def load_client_config(path: str | os.PathLike[str] | None) -> Config:
     A ``MOSAIK_CONFIG`` that was set for the command alone counts as a path. It may name a credential
     with fewer rights, or another cluster.
     """
-    if path is not None or not has_parent_node():
+    if not has_parent_node():
         return Config.load(path)
+    node = _read_parent_node()
+    named = path or os.environ.get(PATH_VARIABLE)
+    if named and not _is_file_of(node, os.fspath(named)):
+        is_restricted = names_credential(named) is not False
+        return Config.load(named, environ=without_group_keys(os.environ) if is_restricted else None)
+    arguments = dict(node.arguments) if path is None else {}
+    file = path or node.config_file
+    variable = os.environ.get(_KEY_VARIABLE)
+    is_chosen = variable and (variable != node.inherited_key or holds_credential(variable))
+    if is_chosen or (file and names_credential(file)):
+        arguments.pop("group.key_file", None)
+    return Config.load(file, arguments=arguments)
+
+
+def is_restricting(path: str | os.PathLike[str]) -> bool:
+    """Return True if a file is not the parent node's, and may name a credential."""
+    is_own = not _is_file_of(_read_parent_node(), os.fspath(path))
+    return is_own and names_credential(path) is not False
+
+
+def _read_parent_node() -> _ParentNode:
     try:
-        node = msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode)
+        return msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode)
     except msgspec.MsgspecError as error:
         raise ConfigError(f"{_VARIABLE} is invalid; only `mosaik node` may set it") from error
-    if (named := os.environ.get(PATH_VARIABLE)) and not _is_file_of(node, named):
-        return Config.load(named)
-    return Config.load(node.config_file, arguments=node.arguments)
 
 
 def _is_file_of(node: _ParentNode, path: str) -> bool:

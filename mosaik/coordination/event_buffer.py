@@ -11,10 +11,12 @@ most two pages, so that is all that a watch holds if it is not read.
 """
 
 import asyncio
+import hmac
 from collections import deque
 from contextlib import suppress
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from mosaik.coordination.target import (
@@ -23,9 +25,13 @@ from mosaik.coordination.target import (
     cluster_of,
     follow_events,
     require_cluster,
+    shared_secret_of,
 )
 from mosaik.errors import MosaikError, QueryOffline
 from mosaik.state_machine.protocol.events import MAX_WAIT, EventPage, EventRequest, StoredEvent
+from mosaik.state_machine.protocol.keys import key_to_bytes
+
+_SIGNING: Final = "mosaik watch position 1"
 
 
 class EventBuffer:
@@ -48,6 +54,13 @@ class EventBuffer:
         #: What the reader waits for, and the loop time at which it gives up.
         self._arrival: asyncio.Future[None] | None = None
         self._deadline = 0.0
+
+    def signing_key(self) -> bytes:
+        """Return a secret that is the same on every host for watches of these keys, and for no others."""
+        scope = msgspec.msgpack.encode(
+            (_SIGNING, key_to_bytes(self._request.key), self._request.prefix)
+        )
+        return hmac.digest(shared_secret_of(self._target), scope, "sha256")
 
     def restarted(self, since: int | None) -> "EventBuffer":
         """End this buffer's request, and return a new buffer for the same keys in any cluster."""

@@ -45,6 +45,9 @@ class Target(Protocol):
     @property
     def _returned(self) -> ReturnedReader | None: ...
 
+    @property
+    def _shared_secret(self) -> bytes: ...
+
     def _execute_urgent(self, command: Any, /) -> Awaitable[Applied[Any]]: ...
 
     def _follow_events(
@@ -103,6 +106,11 @@ def returned_of(target: Target) -> ReturnedReader:
             "KeyValue, use KV.watch()"
         )
     return returned
+
+
+def shared_secret_of(target: Target) -> bytes:
+    """Return a secret that the target shares with the members and clients of its group key, on every host."""
+    return target._shared_secret  # pyright: ignore[reportPrivateUsage]  # only handles need it
 
 
 def require_cluster(target: Target, expected: bytes) -> bytes:

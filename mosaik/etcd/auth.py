@@ -1,11 +1,11 @@
 """The Auth service. A group stores no users or roles: a credential states its own rights."""
 
+from mosaik._util.secret_file import CREDENTIAL_MARK
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.messages import Message
 from mosaik.etcd.status import Code, StatusError
 from mosaik.etcd.store import Store
-from mosaik.groups.credential import CREDENTIAL_MARK
 
 
 async def serve_authenticate(store: Store, call: Call, request: Message) -> Fields:

@@ -9,6 +9,9 @@ Ed25519 key that is derived from the group key too.
 The client sends the claims, and an HMAC with the secret over the link's channel binding. A member derives
 the same secret from the claims, so it stores no credentials, and changed claims give another secret. The
 member answers with a signature instead of an HMAC, because every holder of a credential could compute that.
+
+The member key is never sent or shown. So it is also the secret that all clients of one group key share; see
+`mosaik.groups.key.shared_secret`.
 """
 
 import base64
@@ -21,7 +24,7 @@ from typing import Annotated, Any, Final, Self
 import msgspec
 from msgspec import Meta
 
-from mosaik._util.secret_file import read_secret_file, write_new_file
+from mosaik._util.secret_file import CREDENTIAL_MARK, read_secret_file, write_new_file
 from mosaik._util.validation import NAME_CHARACTERS
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, ConfigError
@@ -30,8 +33,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import verify
 from mosaik.primitives.session_header import MAX_NAME
 
-#: The start of a credential as text.
-CREDENTIAL_MARK: Final = "mosaik-credential-1."
 MAX_CLAIMS: Final = 2048
 
 CallerName = Annotated[str, Meta(pattern=rf"\A[{NAME_CHARACTERS}]{{1,{MAX_NAME}}}\Z")]

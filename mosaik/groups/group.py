@@ -19,7 +19,7 @@ from mosaik.groups.bonds.interface import Bonds
 from mosaik.groups.clients.operations import Operation
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.importing import ROW_TIMEOUT, Import, ImportTarget
-from mosaik.groups.key import GroupKey
+from mosaik.groups.key import GroupKey, shared_secret
 from mosaik.groups.key_rotation import finish_key_rotation
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
 from mosaik.groups.runtime import closing
@@ -476,6 +476,11 @@ class Group(Generic[C, Q, R]):
     def _returned(self) -> ReturnedReader | None:
         """See `mosaik.coordination.target.returned_of`."""
         return self._returned_under and self._returned_under(None)
+
+    @property
+    def _shared_secret(self) -> bytes:
+        """See `mosaik.coordination.target.shared_secret_of`."""
+        return shared_secret(self._running.config.keys.accepted[0])
 
     @cached_property
     def _returned_under(self) -> Callable[[None], ReturnedReader] | None:

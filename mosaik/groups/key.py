@@ -12,12 +12,11 @@ from typing import Final, Protocol, Self
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
-from mosaik._util.secret_file import read_secret_file, write_new_file
+from mosaik._util.secret_file import CREDENTIAL_MARK, read_secret_file, write_new_file
 from mosaik._util.validation import Seconds, seconds
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.credential import (
-    CREDENTIAL_MARK,
     Claims,
     Credential,
     check_caller_name,
@@ -441,6 +440,13 @@ def _check_allow(allow: Iterable[str], role: Role) -> tuple[str, ...]:
             'allow takes a list of the names of commands and queries, such as ["place", "page"]'
         )
     return tuple(sorted({*valid}))
+
+
+def shared_secret(key: GroupKey | Credential) -> bytes:
+    """Return a secret that a group key shares with all its credentials. It opens nothing on a member."""
+    if isinstance(key, Credential):
+        return bytes(key._member_key)  # pyright: ignore[reportPrivateUsage]  # users must not log it
+    return bytes(key.member_key().peer)
 
 
 def read_key_or_credential(path: str | Path, allow_group_access: bool) -> GroupKey | Credential:

@@ -3,9 +3,14 @@
 An id is the watch's position after the event: the cluster and `Watch.revision`. The position is also sent
 without an event, at the start and whenever the member confirms it. So a browser that has seen no event
 yet resumes without a gap too, and a proxy sees that the connection is alive.
+
+A browser can send any id, and must not get events from before the start of its stream. If the watch has a
+``since``, that is the bound. Otherwise no host remembers the start, so each id has a signature. It shows that
+a stream of the same keys, also without ``since``, has reached this position.
 """
 
 import asyncio
+import hmac
 import re
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping
@@ -21,7 +26,7 @@ from mosaik.encoding.text_classes import is_secret, is_text_class, to_text
 from mosaik.errors import CodecError, Compacted, QueryOffline
 from mosaik.state_machine.protocol.events import Event
 
-_ID: Final = re.compile(r"([0-9a-f]{1,64})-([0-9]{1,18})")
+_ID: Final = re.compile(r"([0-9a-f]{1,64})-([0-9]{1,18})(?:-[0-9a-f]{32})?")
 #: The milliseconds after which a browser reconnects. Its default is several seconds.
 _RETRY: Final = b"retry: 250\n"
 _RESET: Final = b"event: reset\ndata: {}\n"
@@ -37,10 +42,14 @@ async def server_sent_events(
     revision, it gets those again. If the events are no longer kept, it gets an event named `reset`, and
     must read the state again. The stream continues from before that read.
 
+    A browser cannot get an event from before the watch's `since`. Without `since`, the stream starts at the
+    first request, and resumes only from a signed id that such a stream of the same keys has sent. That id
+    names no visitor, so a copy of it works too. A rotation of the group key resets these streams.
+
     Args:
-        watch: A new watch. Its `since` applies to the browser's first request. A Pydantic model has its
+        watch: A new watch. Pass the same `since` in each of a visitor's requests. A Pydantic model has its
             usual JSON, in which secrets are masked.
-        last_event_id: The request's header `Last-Event-ID`. An invalid one causes a reset.
+        last_event_id: The request's header `Last-Event-ID`. A forged or invalid one causes a reset.
         duration: The seconds after which the response ends, and the browser reconnects. A web server
             waits for open responses when it stops or reloads. The response also ends without a quorum.
 
@@ -50,30 +59,63 @@ async def server_sent_events(
     """
     now = asyncio.get_running_loop().time
     deadline = now() + seconds("duration", duration)
+    ids = _Ids(watch)
     with suppress(QueryOffline):
-        is_complete = await _resume(watch, last_event_id)
-        yield _message(watch, _RETRY) if is_complete else await _reset(watch)
+        yield ids.message(await _resume(watch, ids, last_event_id))
         while now() < deadline or buffer_of(watch).events:
             if buffer_of(watch).events:
                 try:
-                    yield _message(watch, _data(await anext(watch)))
+                    yield ids.message(_data(await anext(watch)))
                 except CodecError:
-                    yield await _reset(watch)  # Otherwise the browser would ask for it forever.
+                    # Without a reset, the browser would ask for it forever.
+                    yield ids.message(await _reset(watch))
                     raise
             elif not await _receive(watch, deadline):
-                yield await _reset(watch)
+                yield ids.message(await _reset(watch))
             elif not buffer_of(watch).events:
-                yield _message(watch, b"")
+                yield ids.message(b"")
 
 
-async def _resume(watch: Watch[Any], last_event_id: str | None) -> bool:
-    """Start the watch after the browser's last event. Return False if events would be missing."""
-    if not last_event_id:
-        return await _receive(watch)
-    if (match := _ID.fullmatch(last_event_id)) is None:
-        return False
-    restart_watch(watch, since=int(match[2]))
-    return await _receive(watch) and buffer_of(watch).cluster.hex() == match[1]
+class _Ids:
+    """Writes the ids of one response, and checks the one that the browser has sent."""
+
+    def __init__(self, watch: Watch[Any]) -> None:
+        self._watch: Final = watch
+        self._since: Final = watch.revision
+        self._key: Final = buffer_of(watch).signing_key() if self._since is None else b""
+
+    def message(self, fields: bytes) -> bytes:
+        """End a message with the watch's position."""
+        position = f"{buffer_of(self._watch).cluster.hex()}-{self._watch.revision}"
+        return fields + f"id: {self._signed(position)}\n\n".encode()
+
+    def parse(self, text: str) -> tuple[str, int] | None:
+        """Return the cluster and the revision of an id, or None unless the stream may resume there."""
+        if (match := _ID.fullmatch(text)) is None:
+            return None
+        cluster, revision = match[1], int(match[2])
+        if self._since is None:
+            is_permitted = hmac.compare_digest(text, self._signed(f"{cluster}-{revision}"))
+        else:
+            is_permitted = revision >= self._since
+        return (cluster, revision) if is_permitted else None
+
+    def _signed(self, position: str) -> str:
+        if self._since is not None:
+            return position  # The browser may have chosen `since`, so it earns no signature.
+        return f"{position}-{hmac.digest(self._key, position.encode(), 'sha256')[:16].hex()}"
+
+
+async def _resume(watch: Watch[Any], ids: _Ids, last_event_id: str | None) -> bytes:
+    """Start the watch after the browser's last event, and return the fields of the first message."""
+    position = ids.parse(last_event_id or "")
+    if position is None:
+        fields = _RETRY + _RESET if last_event_id else _RETRY
+        return fields if await _receive(watch) else await _reset(watch)
+    cluster, revision = position
+    restart_watch(watch, since=revision)
+    is_complete = await _receive(watch) and buffer_of(watch).cluster.hex() == cluster
+    return _RETRY if is_complete else await _reset(watch)
 
 
 async def _receive(watch: Watch[Any], deadline: float | None = None) -> bool:
@@ -92,7 +134,7 @@ async def _reset(watch: Watch[Any]) -> bytes:
     """Move to the present before the browser is told, so that its read is not older than the stream."""
     restart_watch(watch, since=None)
     await buffer_of(watch).receive()
-    return _message(watch, _RETRY + _RESET)
+    return _RETRY + _RESET
 
 
 def _data(event: Event[Any]) -> bytes:
@@ -119,7 +161,3 @@ def _to_json(value: Any) -> object:
     if is_text_class(cls):
         return str(value) if is_secret(cls) else to_text(value)
     raise TypeError(f"it holds a {cls.__name__}")
-
-
-def _message(watch: Watch[Any], fields: bytes) -> bytes:
-    return fields + f"id: {buffer_of(watch).cluster.hex()}-{watch.revision}\n\n".encode()

@@ -4,11 +4,12 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
+from mosaik._util.secret_file import holds_credential
 from mosaik.client import Client
-from mosaik.client.parent_node import has_parent_node
-from mosaik.config import PATH_VARIABLE
+from mosaik.client.parent_node import has_parent_node, is_restricting
+from mosaik.config import PATH_VARIABLE, Config, names_credential
 from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.network import Network
@@ -19,17 +20,20 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 
+_DEFAULT_FILE: Final = "mosaik.toml"
+
 
 class Member(Generic[C, Q, R]):
     """Gives an application the configured `[group]`: `FastAPI(lifespan=member.lifespan)`.
 
-    Under `mosaik node -- COMMAND`, it connects to that node. Otherwise it runs a member in this process.
+    If `key_file` holds a credential, it connects as a client with that credential. Under
+    `mosaik node -- COMMAND`, it connects to that node. Otherwise it runs a member in this process.
     Creating it reads no file, so a test can import the application without a configuration.
 
     Args:
         machine: The machine's class, or a function that returns a new machine.
         config: The TOML file. Defaults to the one that `MOSAIK_CONFIG` names, or else `./mosaik.toml`.
-            Under `mosaik node`, the settings of that node apply instead.
+            Under `mosaik node`, the settings of that node apply instead, unless the file names a credential.
 
     Raises:
         ConfigError: `machine` is an instance.
@@ -78,8 +82,9 @@ class Member(Generic[C, Q, R]):
         if _is_in_use(self._group):
             yield
             return
-        if has_parent_node():
-            client: Client[C, Q, R] = Client.from_config(machine=self._machine())
+        path = self._find_file()
+        if has_parent_node() or _has_credential(path):
+            client: Client[C, Q, R] = Client.from_config(path, machine=self._machine())
             self._group = client
             try:
                 yield
@@ -87,12 +92,28 @@ class Member(Generic[C, Q, R]):
                 self._group = None
                 await client.close()
             return
-        path = self._config or os.environ.get(PATH_VARIABLE) or "mosaik.toml"
         async with (
-            Network.from_config(path) as network,
+            Network.from_config(path or _DEFAULT_FILE) as network,
             network.join(machine=self._machine()) as self._group,
         ):
             yield
+
+    def _find_file(self) -> str | os.PathLike[str] | None:
+        """Return the file to read, or None for the parent node's settings or the variables alone."""
+        named = os.environ.get(PATH_VARIABLE)
+        default = _DEFAULT_FILE if os.path.isfile(_DEFAULT_FILE) else None
+        if not has_parent_node():
+            return self._config or named or default
+        if self._config:
+            return self._config if is_restricting(self._config) else None
+        if default and not named and is_restricting(default) and names_credential(default):
+            return default
+        return None
+
+
+def _has_credential(path: str | os.PathLike[str] | None) -> bool:
+    key_file = Config.load(path).group.key_file
+    return key_file is not None and bool(holds_credential(key_file))
 
 
 def _is_in_use(group: object) -> bool:

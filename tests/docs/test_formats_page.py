@@ -4,13 +4,13 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from mosaik._util.secret_file import CREDENTIAL_MARK
 from mosaik.admin.force_new import plan
 from mosaik.cli.schema import file as schema_file
 from mosaik.discovery import wire as discovery
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.clients import wire as clients
 from mosaik.groups.clients.operator_protocol import OPERATOR_PROTOCOL
-from mosaik.groups.credential import CREDENTIAL_MARK
 from mosaik.groups.runtime.snapshots import contents, page_files
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows import store as rows

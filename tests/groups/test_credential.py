@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from mosaik import ConfigError, Credential, GroupKey
-from mosaik.groups.credential import CREDENTIAL_MARK
+from mosaik._util.secret_file import CREDENTIAL_MARK
 from tests.groups.bonds.test_admission import DatedValidator
 
 KEY = GroupKey.from_secret("a group key that issues")

@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from mosaik import Machine, Table, command
+from mosaik import GroupKey, Machine, Table, command
 from mosaik.coordination import KV, Watch, watch
 from mosaik.errors import CodecError
+from mosaik.groups.key import shared_secret
 from mosaik.machines import KeyValue
 from mosaik.testing import MemoryGroup
 from mosaik.web import server_sent_events
+from tests.client.member import KEY, member
 
 
 class Browser:
@@ -82,6 +84,72 @@ async def test_id_that_cannot_be_resumed_gives_a_reset_and_then_new_events(
     await kv.put("new", b"")
     await browser.read(kv.watch(""))
     assert browser.seen == ["reset", "new"]
+
+
+def with_revision(event_id: str | None, revision: int) -> str:
+    cluster, _, *signature = str(event_id).split("-")
+    return "-".join([cluster, str(revision), *signature])
+
+
+@pytest.mark.parametrize("has_since", [True, False])
+async def test_forged_id_gets_no_event_from_before_the_start(kv: KV, has_since: bool) -> None:
+    browser = Browser()
+    early = await kv.put("x/first", b"")
+    joined = await kv.put("x/secret", b"")
+    since = joined if has_since else None
+    await browser.read(kv.watch("x/", since=since))
+    genuine = browser.last_id
+    for revision in (0, early):
+        forged = with_revision(genuine, revision)
+        for browser.last_id in (forged, "-".join(forged.split("-")[:2])):
+            await browser.read(kv.watch("x/", since=since))
+    assert browser.seen == ["reset"] * 4
+
+
+async def test_id_from_before_since_gives_a_reset_and_the_events_after_since(kv: KV) -> None:
+    browser = Browser()
+    await browser.read(kv.watch(""))
+    joined = await kv.put("secret", b"")
+    await kv.put("welcome", b"")
+    await browser.read(kv.watch("", since=joined))
+    assert browser.seen == ["reset", "welcome"]
+
+
+@pytest.mark.parametrize("other", ["prefix", "exact", "since"])
+async def test_id_of_another_watch_does_not_rewind_a_stream(kv: KV, other: str) -> None:
+    browser = Browser()
+    revision = await kv.put("first", b"")
+    watches = {
+        "prefix": kv.watch("y"),
+        "exact": kv.watch("x", exact=True),
+        "since": kv.watch("x", since=revision),
+    }
+    await browser.read(watches[other])
+    await kv.put("x/secret", b"")
+    await browser.read(kv.watch("x"))
+    assert browser.seen == ["reset"]
+
+
+async def test_stream_without_since_resumes_on_a_worker_with_any_key_of_the_group() -> None:
+    browser = Browser()
+    async with (
+        member(KeyValue()) as node,
+        node.client(KeyValue()) as holder,
+        node.client(KeyValue(), key=KEY.issue("web", role="read")) as web,
+        node.client(KeyValue(), key=KEY.issue("other", role="write")) as other,
+    ):
+        await browser.read(KV(node.group).watch(""))
+        for key, worker in zip("abc", (web, other, holder), strict=True):
+            await KV(node.group).put(key, b"")
+            await browser.read(KV(worker).watch(""))
+    assert browser.seen == ["a", "b", "c"]
+
+
+def test_secret_that_signs_ids_is_not_shown_with_a_key_and_differs_between_keys() -> None:
+    secret = shared_secret(KEY)
+    assert secret != shared_secret(GroupKey.generate())
+    assert secret not in (KEY.fingerprint, KEY.lineage)
+    assert secret not in KEY.issue("web", role="read").claims
 
 
 class User(BaseModel):

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import CommandFailed, ConfigError, GroupKey, Machine, command
+from mosaik import CommandFailed, ConfigError, GroupKey, Machine, Network, PermissionDenied, command
 from mosaik.testing import MemoryGroup
 from mosaik.web import Member, error_handler
+from tests.client.member import ALONE, KEY
 from tests.docs.pages import ROOT
 
 
@@ -55,6 +56,28 @@ async def test_lifespan_never_replaces_the_group_of_a_test(tmp_path: Path) -> No
         assert (await member.group.execute(Buggy.add(1))).result == 2
     with pytest.raises(ConfigError, match=r"real\.toml"):
         await serve()
+
+
+@pytest.mark.real_time
+async def test_member_with_a_credential_connects_and_has_only_its_rights(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    KEY.write_file("group.key")
+    KEY.issue("web", role="read").write_file("web.key")
+    monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", "group.key")
+    async with Network("app") as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        group = builder.with_state_machine(Buggy()).join()
+        Path("mosaik.toml").write_text(
+            f'network = {{ name = "app", bootstrap = ["{network.addresses[0]}"] }}\n'
+            'group.key_file = "web.key"'
+        )
+        member = Member(Buggy)
+        async with member.lifespan():
+            with pytest.raises(PermissionDenied, match="'web' has the role read"):
+                await member.group.execute(Buggy.add(1), timeout=60)
+        await group.close()
 
 
 async def test_bug_goes_to_the_log_and_not_into_the_response(

@@ -229,6 +229,10 @@ class _ObservedClient:
     def read_events(self, request: EventRequest, /) -> Awaitable[EventPage]:
         return self._client.read_events(request)
 
+    @property
+    def _shared_secret(self) -> bytes:
+        return self._client._shared_secret
+
     def _follow_events(
         self, request: EventRequest, timeout: float, follower: Follower, /
     ) -> asyncio.Future[EventPage]:
