@@ -24,16 +24,16 @@ from mosaik.primitives.encryption import (
 )
 from mosaik.storage.snapshots.contract import SnapshotStore
 
-_PREFIX: Final = "encrypted-"
+ENCRYPTED_PREFIX: Final = "encrypted-"
 
 
 def _stored_name(name: str, key: EncryptionKey) -> str:
-    return f"{_PREFIX}{name}.{key.id}"
+    return f"{ENCRYPTED_PREFIX}{name}.{key.id}"
 
 
 async def stored_names(store: SnapshotStore, prefix: str) -> list[str]:
     """Return the names under which objects are stored, whether encrypted with any key or not at all."""
-    return [*await store.names(prefix), *await store.names(_PREFIX + prefix)]
+    return [*await store.names(prefix), *await store.names(ENCRYPTED_PREFIX + prefix)]
 
 
 class EncryptedSnapshotStore:
@@ -77,7 +77,7 @@ class EncryptedSnapshotStore:
             await self.inner.delete(_stored_name(name, key))
 
     async def delete_partial(self, prefix: str) -> None:
-        await self.inner.delete_partial(_PREFIX + prefix)
+        await self.inner.delete_partial(ENCRYPTED_PREFIX + prefix)
 
     async def close(self) -> None:
         await self.inner.close()
@@ -109,6 +109,6 @@ class EncryptedSnapshotStore:
 
     async def _list(self, prefix: str) -> list[tuple[str, str]]:
         """Return the name and the key id of each encrypted object."""
-        stored = await self.inner.names(_PREFIX + prefix)
-        parts = (each.removeprefix(_PREFIX).rpartition(".") for each in stored)
+        stored = await self.inner.names(ENCRYPTED_PREFIX + prefix)
+        parts = (each.removeprefix(ENCRYPTED_PREFIX).rpartition(".") for each in stored)
         return [(name, key_id) for name, _, key_id in parts]

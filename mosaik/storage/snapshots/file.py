@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 #: Separates a partial file's name from its unique ending. No valid name contains `~`.
-_PARTIAL: Final = "~partial-"
+PARTIAL: Final = "~partial-"
 #: A file is synced after this many bytes. One large sync at its end would delay the log's syncs.
 _SYNC_INTERVAL: Final = 8 << 20
 
@@ -51,7 +51,7 @@ class FileSnapshotStore:
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
         path = self._path(name)
-        partial = path.with_name(f"{name}{_PARTIAL}{os.urandom(4).hex()}")
+        partial = path.with_name(f"{name}{PARTIAL}{os.urandom(4).hex()}")
         action = f"write snapshot {name}"
         try:
             with self._translate_errors(action):
@@ -89,7 +89,7 @@ class FileSnapshotStore:
 
     async def delete_partial(self, prefix: str) -> None:
         for name in await self._list(prefix):
-            if _PARTIAL in name:
+            if PARTIAL in name:
                 await self._unlink(self.directory / name)
 
     async def close(self) -> None:

@@ -30,6 +30,8 @@ from mosaik.errors import ConfigError
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.snapshots.contract import is_valid_name
+from mosaik.storage.snapshots.encrypted import ENCRYPTED_PREFIX
+from mosaik.storage.snapshots.file import PARTIAL
 from mosaik.storage.store.erase import erase_free_space
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
@@ -44,7 +46,7 @@ _WITHOUT_VALUES: Final = re.compile(
     r"|manifest/[0-9a-f]{32}-[0-9a-f]{16}\.(json|tmp)"
     r"|.*\.watermark(\.(new|draft|reset))?"
     r"|.*\.sync-failure/[^/]+"
-    r"|(.*/)?shared-[0-9a-f]{16}-[0-9a-f]{16}[^/]*"
+    r"|(.*/)?(encrypted-)?shared-[0-9a-f]{16}-[0-9a-f]{16}[^/]*"
 )
 _REMOVE: Final = "delete it if nothing needs it, or else move it out of the data directory"
 
@@ -116,7 +118,10 @@ class _Search:
         identity = own.opened.identity
         self._data_dir: Final = data_dir
         self._own: Final = own
-        self._own_prefix: Final = f"{identity.group[:8].hex()}-{identity.peer[:8].hex()}-"
+        encrypted = ENCRYPTED_PREFIX if own.opened.store.keys else ""
+        self._own_prefix: Final = (
+            f"{encrypted}{identity.group[:8].hex()}-{identity.peer[:8].hex()}-"
+        )
         self._other_pages: Final = {f"pages/{each.hex()}" for each in others}
         self._other_prefixes: Final = (
             *(f"{each[:8].hex()}-" for each in others),
@@ -151,12 +156,13 @@ class _Search:
         return name in self._other_pages or path.absolute() == self._own.pages
 
     def _is_accounted(self, path: Path, name: str) -> bool:
-        if _WITHOUT_VALUES.fullmatch(name) or path.name.startswith(self._other_prefixes):
+        is_of_other = path.name.removeprefix(ENCRYPTED_PREFIX).startswith(self._other_prefixes)
+        if _WITHOUT_VALUES.fullmatch(name) or is_of_other:
             return True
         if path.suffix == ".lock":
             return path.with_suffix(".watermark").exists()
         # The snapshot store lists these names itself, and deletes its partial files.
-        stored = path.name.partition("~partial-")[0]
+        stored = path.name.partition(PARTIAL)[0]
         return (
             self._own.snapshots is not None
             and stored.startswith(self._own_prefix)
