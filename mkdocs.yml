@@ -54,6 +54,16 @@ markdown_extensions:
       permalink: true
       toc_depth: 3
 
+# Pages for contributors. contributing.md links to them.
+not_in_nav: |
+  /explanation/architecture.md
+  /explanation/idempotency-keys.md
+  /explanation/page-file.md
+  /explanation/testing.md
+  /reference/formats.md
+  /reference/simulator.md
+  /reference/store-format.md
+
 nav:
   - Home:
       - index.md
@@ -65,6 +75,7 @@ nav:
       - explanation/guarantees.md
       - faq.md
       - glossary.md
+      - contributing.md
   - Choose a backend:
       - how-to/choose-storage.md
       - how-to/share-a-database.md
@@ -119,6 +130,7 @@ nav:
           - how-to/deploy.md
           - how-to/spread-over-zones.md
           - how-to/runbook.md
+          - Reported problems: reference/problems.md
           - how-to/administer-a-cluster.md
           - how-to/operate-a-node.md
           - how-to/change-timeouts.md
@@ -146,14 +158,11 @@ nav:
       - reference/node-command.md
       - reference/limits.md
       - reference/metrics.md
-      - reference/formats.md
-      - reference/store-format.md
       - reference/etcd.md
       - reference/network.md
       - reference/platforms.md
       - reference/compatibility.md
       - reference/rust-crate.md
-      - reference/simulator.md
       - reference/benchmarks.md
       - Python API:
           - reference/api/groups.md
@@ -173,18 +182,14 @@ nav:
           - reference/api/testing.md
           - reference/api/conformance.md
   - Explanation:
-      - explanation/architecture.md
       - explanation/effects.md
       - explanation/consensus.md
       - explanation/membership.md
       - explanation/storage.md
       - explanation/snapshots.md
-      - explanation/idempotency-keys.md
-      - explanation/page-file.md
       - explanation/backups.md
       - explanation/versions.md
       - explanation/failed-commands.md
       - explanation/storage-faults.md
       - explanation/network.md
       - explanation/busy-applications.md
-      - explanation/testing.md

@@ -32,7 +32,7 @@ STATE: Final = "/var/lib/mosaik"
 
 def blocks(heading: str) -> list[list[str]]:
     """Return the commands of each console block in a section of the runbook."""
-    page = (DOCS / "how-to" / "runbook.md").read_text()
+    page = "".join((DOCS / it).read_text() for it in ("how-to/runbook.md", "reference/problems.md"))
     section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     found: list[str] = re.findall(r"```console\n(.*?)```", section, re.DOTALL)
     return [[line.removeprefix("$ ") for line in block.splitlines()] for block in found]
