@@ -51,7 +51,8 @@ MosaikError
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
 │   ├── RejectionUnavailable      the command was rejected, but its error is no longer known
 │   ├── PermissionDenied          the caller's credential is insufficient, expired or revoked
-│   └── OutOfRange                a collection has no such index, or nothing to pop
+│   └── InvalidRequest            a built-in machine or a collection refused the request
+│       └── OutOfRange            a collection has no such index, or nothing to pop
 ├── CommandFailed                 the command raised an exception; it had no effect
 │   └── TimeLimitExceeded         the command or query took too long
 └── InternalError                 an invariant is broken: a bug in mosaik
@@ -91,6 +92,7 @@ __all__ = [
     "InternalError",
     "InvalidBatch",
     "InvalidIdempotencyKey",
+    "InvalidRequest",
     "InvalidSnapshot",
     "InvalidTicket",
     "LeaseLost",
@@ -686,7 +688,14 @@ ErrorResult = Rejected | CommandFailed
 ERROR_RESULTS: Final = (Rejected, CommandFailed)
 
 
-class OutOfRange(Rejected, IndexError):
+class InvalidRequest(Rejected):
+    """A built-in machine or a collection refused a request. Nothing was changed.
+
+    Unlike that of the application's `Rejected`, its message is not meant for the public.
+    """
+
+
+class OutOfRange(InvalidRequest, IndexError):
     """A collection has no such index, or is empty and cannot be popped. Nothing was changed."""
 
 

@@ -65,15 +65,21 @@ def print_paragraphs(message: str) -> None:
 
 
 class _WarningPrinter(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__()
+        self.printed: list[str] = []
+
     def emit(self, record: logging.LogRecord) -> None:
+        self.printed.append(record.getMessage())
         print_warning(record.getMessage())
 
 
-def print_admin_warnings() -> None:
-    """Print the warnings of `mosaik.admin` until the current command ends."""
+def print_admin_warnings() -> list[str]:
+    """Print the warnings of `mosaik.admin` until the current command ends, and add them to the result."""
     logger, handler = logging.getLogger("mosaik.admin"), _WarningPrinter()
     logger.addHandler(handler)
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
+    return handler.printed
 
 
 def confirm(consequences: Iterable[str], word: str) -> None:

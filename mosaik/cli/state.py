@@ -85,6 +85,7 @@ def show(
     a JSON object. Exits with status 5 if there is no such row.
     """
     point = None if at is None else parse_point(at)
+    print_admin_warnings()
     with _open(point, **source) as reader:
         found = reader.state(point)
     rows = None if attribute is None else found.rows(attribute, ... if key is None else key)
@@ -116,6 +117,7 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
     The oldest comes first. With --json, each line is a JSON object.
     """
     cause, count = "", 0
+    print_admin_warnings()
     with (
         _open(None, history=True, **source) as reader,
         closing(reader.history(attribute, ... if key is None else key)) as changes,
@@ -164,10 +166,12 @@ def export(
     """Write each ATTRIBUTE, by default all, to a file in the new DIRECTORY.
 
     All files are of one log index. They have the column _key, and a typed column for each field. Secrets
-    are masked. `mosaik execute --rows` reads such a file.
+    are masked, and excluded fields are left out. `mosaik execute --rows` reads such a file. A warning names
+    the cells of a CSV file that a spreadsheet would run as formulas.
     """
     point = None if at is None else parse_point(at)
     check_target(directory, format)
+    warnings = print_admin_warnings()
     with _open(point, **source) as reader:
         found = reader.state(point)
     _print_position(found)
@@ -179,6 +183,7 @@ def export(
         "time": format_time(found.time),
         "version": found.version,
         "files": [{"path": path, "rows": count, "size": size} for path, count, size in files],
+        "warnings": warnings,
     }
     rows = [(path, f"{count:,}", format_size(size)) for path, count, size in files]
     print_result(report, format_table([("FILE", "ROWS", "SIZE"), *rows]), as_json=as_json)
@@ -194,7 +199,6 @@ def _open(
 ) -> Generator[StateReader]:
     """Read the given backup, or else one from the running group, for a point or for its whole history."""
     read = partial(StateReader, progress=progress_bar)
-    print_admin_warnings()
     if clusters and not is_url(backup):
         raise click.UsageError("--cluster applies to --from URL")
     if backup is None:

@@ -17,7 +17,7 @@ from mosaik.collections.replica.vector import (
     Truncate,
     Vector,
 )
-from mosaik.errors import OutOfRange, Rejected
+from mosaik.errors import InvalidRequest, OutOfRange
 from mosaik.network import Network
 
 T = TypeVar("T")
@@ -144,7 +144,7 @@ class Vec(VecReader[T]):
             Rejected: ``length`` is negative.
         """
         if length < 0:
-            raise Rejected(f"cannot truncate {self.name!r} to {length}; pass 0 or more")
+            raise InvalidRequest(f"cannot truncate {self.name!r} to {length}; pass 0 or more")
         return await self._write(Truncate(length))
 
     async def clear(self) -> int:

@@ -180,7 +180,7 @@ def _entries(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part
     pairs: Iterable[Any] = zip(given, received.items(), strict=False)
     for (key, before), (new_key, after) in pairs:
         yield "[key]", key, new_key, keys
-        yield f"[{reprlib.repr(key)}]", before, after, values
+        yield f"[{reprlib.repr(new_key)}]", before, after, values
 
 
 def _items(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:

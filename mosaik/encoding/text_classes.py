@@ -14,8 +14,7 @@ from mosaik.encoding.registered import CONVERTERS
 
 #: Marks a secret wherever it is encoded, so that a tool can mask it without the application's classes.
 SECRET: Final = "@secret"  # noqa: S105 - no password
-_SECRET_CLASSES: Final = ("SecretStr", "SecretBytes")
-MASK: Final = "**********"
+SECRET_CLASSES: Final = ("SecretStr", "SecretBytes")
 
 _ADDRESSES: Final = {
     f"IPvAny{kind}": (getattr(ipaddress, f"IPv4{kind}"), getattr(ipaddress, f"IPv6{kind}"))
@@ -24,7 +23,7 @@ _ADDRESSES: Final = {
 _PATHS: Final = (PosixPath, WindowsPath, PurePosixPath, PureWindowsPath)
 _STANDARD: Final = frozenset((*_PATHS, *(cls for pair in _ADDRESSES.values() for cls in pair)))
 #: The modules of Pydantic and the names of its classes. From 2.10 on, those of URLs wrap those of its core.
-_SECRETS: Final = [("pydantic.types", name) for name in _SECRET_CLASSES]
+_SECRETS: Final = [("pydantic.types", name) for name in SECRET_CLASSES]
 _URLS: Final = [
     ("pydantic.networks", "_BaseUrl"),
     ("pydantic.networks", "_BaseMultiHostUrl"),
@@ -41,7 +40,7 @@ def _derives_from(cls: Any, names: list[tuple[str, str]]) -> bool:
 
 def is_secret(cls: Any) -> bool:
     """Return True for Pydantic's `SecretStr` and `SecretBytes`."""
-    return cls.__name__ in _SECRET_CLASSES and _derives_from(cls, _SECRETS)
+    return cls.__name__ in SECRET_CLASSES and _derives_from(cls, _SECRETS)
 
 
 def is_text_class(cls: Any) -> bool:

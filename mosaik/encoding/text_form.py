@@ -29,7 +29,6 @@ from mosaik.encoding.annotations import bare_type, class_in
 from mosaik.encoding.clocks import is_changed_by_msgspec, read_clock, write_clock
 from mosaik.encoding.records import since_of
 from mosaik.encoding.text_classes import (
-    MASK,
     SECRET,
     from_text,
     has_text,
@@ -40,7 +39,7 @@ from mosaik.encoding.text_classes import (
 
 #: From the most specific. Enums, addresses and URLs precede these, and paths and secrets follow `str`.
 _NATIVE: Final = (date, datetime, time, timedelta, UUID, Decimal, str, bytes, bytearray)
-_SECRET_LABEL: Final = f"{SECRET}:"
+SECRET_LABEL: Final = f"{SECRET}:"
 
 ClockWriter = Callable[[datetime | time], str]
 
@@ -56,19 +55,7 @@ def is_textual(member: Any) -> bool:
 
 def labelled_text(value: Any) -> str:
     """Return the text of a value of a text class, where no type is declared."""
-    return (_SECRET_LABEL if is_secret(value.__class__) else "") + to_text(value)
-
-
-def for_display(value: Any) -> Any:
-    """Return plain data with its secrets masked."""
-    items: Any = value
-    if isinstance(value, str):
-        return MASK if value.startswith(_SECRET_LABEL) else value
-    if isinstance(value, dict):
-        return {for_display(key): for_display(each) for key, each in items.items()}
-    if isinstance(value, list | tuple):
-        return items.__class__(map(for_display, items))
-    return value
+    return (SECRET_LABEL if is_secret(value.__class__) else "") + to_text(value)
 
 
 class _Member(NamedTuple):
@@ -88,7 +75,7 @@ class _Member(NamedTuple):
     def label(self) -> str:
         """The start of its texts in a union. That of a secret starts as every secret does."""
         name = self.cls.__dict__.get("__tag__", self.cls.__name__)
-        return f"{_SECRET_LABEL}@{name}:" if is_secret(self.cls) else f"@{name}:"
+        return f"{SECRET_LABEL}@{name}:" if is_secret(self.cls) else f"@{name}:"
 
     @property
     def literals(self) -> tuple[Any, ...]:
@@ -176,8 +163,8 @@ class TextForm:
         members = self._members
         if self.is_union and (named := [it for it in members if text.startswith(it.label)]):
             members, text = named, text.removeprefix(named[0].label)
-        elif self._secrets and text.startswith(_SECRET_LABEL):
-            members, text = self._secrets, text.removeprefix(_SECRET_LABEL)
+        elif self._secrets and text.startswith(SECRET_LABEL):
+            members, text = self._secrets, text.removeprefix(SECRET_LABEL)
         if len(members) == 1:
             return members[0].read(text, is_input=is_input)
         for member in members:

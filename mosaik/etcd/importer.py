@@ -19,7 +19,7 @@ from blake3 import blake3
 
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
 from mosaik.coordination.target import Target, execute, query
-from mosaik.errors import FrameTooLarge, MosaikError, Rejected
+from mosaik.errors import FrameTooLarge, InvalidRequest, MosaikError
 from mosaik.etcd.source import Source
 from mosaik.machines.key_value.leases import LEASE_OVERHEAD
 from mosaik.machines.key_value.limits import (
@@ -53,7 +53,7 @@ async def import_etcd(
 ) -> ImportReport:
     """Copy all keys and leases, verify the copy, and open the group to its clients."""
     if len(source.lease_ids) > MAX_LEASES:
-        raise Rejected(
+        raise InvalidRequest(
             f"nothing was written, because the source has {len(source.lease_ids):,} leases, and an "
             f"import is limited to {MAX_LEASES:,}. Let some expire, or revoke them in etcd"
         )
@@ -136,7 +136,7 @@ async def _verify(target: Target, id: int, expected: bytes, advance: ProgressCal
         advance(len(page.items))
         key = "" if page.rest is None else page.rest.key
     if digest.digest() != expected:
-        raise Rejected("the copy differs from the source; repeat the import")
+        raise InvalidRequest("the copy differs from the source; repeat the import")
 
 
 async def _copy_leases(source: Source, target: Target, id: int, advance: ProgressCallback) -> int:

@@ -8,7 +8,14 @@ from collections.abc import AsyncGenerator, Sequence
 from typing import Any, Final, NamedTuple, Self
 from urllib.parse import urlsplit
 
-from mosaik.errors import ConfigError, DialError, FrameTooLarge, PermissionDenied, Rejected
+from mosaik.errors import (
+    ConfigError,
+    DialError,
+    FrameTooLarge,
+    InvalidRequest,
+    PermissionDenied,
+    Rejected,
+)
 from mosaik.machines.key_value import Item, key_from_bytes
 from mosaik.machines.key_value.requests import ImportedLease
 
@@ -63,7 +70,7 @@ def _open_channel(url: str, login: Login) -> grpc.aio.Channel:
 
 
 def _changed(how: str) -> Rejected:
-    return Rejected(
+    return InvalidRequest(
         f"the source has changed during the import: {how}. Stop its writers and repeat the import. "
         "A lease that expires and deletes keys is a change too"
     )

@@ -16,7 +16,7 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.schema import describe_shape
 from mosaik.encoding.type_info import find_unhashable
-from mosaik.errors import CodecError, ConfigError, Rejected
+from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import Command, Query
 from mosaik.state_machine.protocol.state_machine import (
@@ -253,7 +253,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
         except CodecError as error:
             if isinstance(error.__cause__, MemoryError | RecursionError):
                 raise  # as in `_equal`
-            raise Rejected("the key or the value cannot be encoded again") from None
+            raise InvalidRequest("the key or the value cannot be encoded again") from None
 
     def _result(self, value: V | None) -> Any:
         # A replaced or removed value is copied too, because a snapshot in progress may still hold it.

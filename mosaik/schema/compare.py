@@ -333,7 +333,9 @@ class _Comparison:
             return
         covered = "label", "fields", "members", "scalar", "bases", "has_room", "private"
         # A model that stops taking extra fields keeps the stored ones.
-        yield from _unknown(subject, old, new, *covered, "has_extra", "equality", "wire")
+        yield from _unknown(
+            subject, old, new, *covered, "has_extra", "is_secret", "equality", "wire"
+        )
         if old.label != new.label:
             yield Change(Kind.RENAMED, subject, new=self._new.label(tag))
         if old.members and old.scalar != new.scalar and tag in key_classes(self._old):
@@ -386,9 +388,8 @@ class _Comparison:
                 yield Change(Kind.EXTRA_DECLARED, subject, new=spell(after.type))
 
     def _field(self, subject: str, name: str, old: Field, new: Field) -> Iterator[Change]:
-        yield from _unknown(
-            subject, old, new, "type", "label", "retired", "is_optional", "is_compared"
-        )
+        covered = "type", "label", "retired", "is_optional", "is_compared", "is_excluded"
+        yield from _unknown(subject, old, new, *covered)
         yield from self._marks(subject, name, old, new)
         if old.is_optional and not new.is_optional:
             yield Change(Kind.NARROWED, subject, "optional", "required")

@@ -18,6 +18,7 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from mosaik.encoding.records import NEVER, UNVERSIONED
+from mosaik.encoding.text_classes import SECRET_CLASSES
 from mosaik.schema.node import Node
 from mosaik.schema.wire import Form, ShortSlot, forms_within
 
@@ -93,6 +94,7 @@ class Field(Node, frozen=True):
         retired: The version of its `Retired`, or True for one without a version.
         is_optional: Whether a `TypedDict` may lack it.
         is_compared: Whether it decides if two instances are equal.
+        is_excluded: Whether it has Pydantic's ``exclude=True``, so that no output shows it.
     """
 
     type: Type = (ANY,)
@@ -100,6 +102,7 @@ class Field(Node, frozen=True):
     retired: int | bool = False
     is_optional: bool = False
     is_compared: bool = True
+    is_excluded: bool = False
 
     @property
     def retired_by(self) -> int:
@@ -188,6 +191,7 @@ class Class(Node, frozen=True):
         bases: The tags of the other classes of the schema that it derives from.
         has_room: Whether an instance can have attributes that are not fields.
         has_extra: Whether it is a model with ``extra="allow"``.
+        is_secret: Whether it is a registered class that derives from one of Pydantic's secrets.
         private: The private attributes of a model that have a default.
         wire: How calls encode it, if any does.
     """
@@ -200,6 +204,7 @@ class Class(Node, frozen=True):
     bases: list[str] = []
     has_room: bool = False
     has_extra: bool = False
+    is_secret: bool = False
     private: list[str] = []
     equality: Equality = Equality.FIELDS
     wire: tuple[Form, ...] = ()
@@ -313,6 +318,12 @@ class Schema(Node, frozen=True, dict=True):
         name = cls.label or tag.rpartition(":")[2]
         found = cls.fields.get(part) or cls.members.get(part) or Member()
         return f"{name}.{found.label or part}" if part else name
+
+    def is_secret(self, tag: str) -> bool:
+        """Return True if the instances of a class are secrets."""
+        cls = self.classes[tag]
+        is_named = self.label(tag) in SECRET_CLASSES
+        return cls.is_secret or (cls.kind is ClassKind.OPAQUE and is_named)
 
     def reachable(self, types: Iterable[Type]) -> set[Alternative]:
         """Return the alternatives within some types, and within the classes that those name."""

@@ -15,6 +15,7 @@ from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.recorded import read_record
+from mosaik.state.declared import Mask, Masks
 from mosaik.state.values import NoValue, StandIns
 
 
@@ -25,12 +26,13 @@ def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:
 
 
 class Attributes:
-    """Decodes `rows` while one record is in force. Its methods take stored names."""
+    """Decodes and masks `rows` while one record is in force. Its methods take stored names."""
 
     def __init__(self, rows: Rows, record: MachineRecord) -> None:
         self.rows: Final = rows
         recorded = read_record(record)
         self.classes: Final = StandIns(record)
+        self.masks: Final = Masks(recorded)
         self.label: Final = self.classes.attribute_label
         self._declared = {*self.classes.schema.attributes}
         if recorded.schema is None:
@@ -56,7 +58,8 @@ class Attributes:
         if name in rows.collections:
             return NoValue.ABSENT
         if name in rows.heads:
-            return self.decoder(name)(rows.value(name))
+            header_of, mask = partial(find_header, rows), self.masks.of_attribute(name)
+            return self._decode(header_of, mask, rows.value(name))
         return NoValue.DEFAULT if name in self._declared else NoValue.ABSENT
 
     def elements(
@@ -81,15 +84,15 @@ class Attributes:
             else:
                 yield place, place - first if type(place) is int else key, value
 
-    def decoder(self, name: str) -> Callable[[Cell], Any]:
-        """Return the decoder of the cells that an attribute has now."""
-        return partial(self._decode, partial(find_header, self.rows_of(name)))
+    def decoders(self, name: str) -> tuple[Callable[[Cell], Any], Callable[[Cell], Any]]:
+        """Return the decoders of the keys and of the values that a container has now."""
+        decode = partial(self._decode, partial(find_header, self.rows_of(name)))
+        mask_key, mask_value = self.masks.of_rows(name)
+        return partial(decode, mask_key), partial(decode, mask_value)
 
-    def _decode(self, header_of: Callable[[bytes], bytes], cell: Cell) -> Any:
-        if type(cell) is not bytes:
-            return cell
+    def _decode(self, header_of: Callable[[bytes], bytes], mask: Mask, cell: Cell) -> Any:
         try:
-            return self._codec.decode(cell, header_of)
+            return mask(self._codec.decode(cell, header_of) if type(cell) is bytes else cell)
         except (LookupError, TypeError, ValueError) as error:
             raise CodecError(
                 f"a row cannot be read: {error}; use the members' version of mosaik"

@@ -7,24 +7,25 @@ call by call.
 
 from collections.abc import Iterable, Iterator
 from datetime import datetime
+from functools import partial
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik.encoding.text_classes import MASK, SECRET
-from mosaik.encoding.text_form import for_display
+from mosaik.encoding.masking import MASK, Masked
 from mosaik.machines.machine.cells import is_same_cell
 from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
 from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffects
 from mosaik.machines.machine.rows.collection import Row
-from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
+from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.state.attributes import Attributes
+from mosaik.state.declared import Masks
 from mosaik.state.replay import Replay, effects_of
 from mosaik.state.text import key_matcher
 from mosaik.state.values import NoValue
@@ -40,7 +41,7 @@ class RowChange(msgspec.Struct, frozen=True):
         time: The entry's log time.
         caller: The name of the caller's credential. None for a timer, a task or a holder of the group key.
         command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
-        arguments: Its arguments by stored name, in the plain types of MessagePack. Secrets are masked.
+        arguments: Its arguments by stored name, in the plain types of MessagePack. They are masked too.
         timer: The key of the timer that ran the command, if one did.
         attribute: The attribute's name at that entry.
         key: The row's key. For a deque, it is the element's position at that time.
@@ -71,7 +72,7 @@ class _Side:
     """A copy of some rows of one attribute, before or after an entry."""
 
     def __init__(self, attributes: Attributes, name: str, places: Iterable[Any] | None) -> None:
-        self.decode = attributes.decoder(name)
+        self.decode_key, self._decode_value = attributes.decoders(name)
         self.whole = attributes.whole(name)
         self.head = attributes.rows_of(name).heads.get(name)
         elements = attributes.elements(name, places)
@@ -79,7 +80,7 @@ class _Side:
 
     def value(self, row: Row | None) -> Any:
         if row is not None:
-            return self.decode(row[1])
+            return self._decode_value(row[1])
         return NoValue.DEFAULT if self.whole is NoValue.DEFAULT else NoValue.ABSENT
 
 
@@ -137,7 +138,7 @@ def _apply_call(
     before = [_Side(old, name, touched[name]) for name in names]
     cause = _Cause(None, "@migration", {"version": replay.version}, None)
     if names and effects:
-        cause = _cause_of(entry, call, old.rows)
+        cause = _cause_of(entry, call, old)
     if entry.kind is not EntryKind.VERSION:
         replay.apply(entry, effects)
     after = [_Side(replay.attributes, name, touched[name]) for name in names]
@@ -159,7 +160,7 @@ def _compare(old: _Side, new: _Side, wanted: Any) -> Iterator[tuple[Any, Any, An
         before, after = old.rows.get(id), new.rows.get(id)
         if before and after and is_same_cell(before[1], after[1]):
             continue
-        key = new.decode(after[0]) if after else old.decode(old.rows[id][0])
+        key = new.decode_key(after[0]) if after else old.decode_key(old.rows[id][0])
         if matches(key):
             yield key, old.value(before), new.value(after)
 
@@ -174,23 +175,26 @@ def _differ_as_a_whole(old: _Side, new: _Side) -> bool:
     return True
 
 
-def _cause_of(entry: Entry[Any], call: bytes, rows: Rows) -> _Cause:
+def _cause_of(entry: Entry[Any], call: bytes, attributes: Attributes) -> _Cause:
     caller = caller_of(split_effects(entry.payload)[1]) or None
-    name, arguments = _decode_call(call)
-    if name == name_of(FireTimer) and (timer := find_timer(rows, arguments["key"])):
-        return _Cause(caller, *_decode_call(timer.command), timer.key)
+    decode = partial(_decode_call, attributes.masks)
+    name, arguments = decode(call)
+    if name == name_of(FireTimer) and (timer := find_timer(attributes.rows, arguments["key"])):
+        return _Cause(caller, *decode(timer.command), timer.key)
     if name == name_of(FinishRun) and (
         returned := msgspec.msgpack.decode(call, type=FinishRun).command
     ):
-        return _Cause(caller, *_decode_call(returned), None)
+        return _Cause(caller, *decode(returned), None)
     return _Cause(caller, name, arguments, None)
 
 
-def _decode_call(encoded: bytes) -> tuple[str, dict[str, Any]]:
+def _decode_call(masks: Masks, encoded: bytes) -> tuple[str, dict[str, Any]]:
     arguments: dict[str, Any] = {}
     for name, raw in msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw]).items():
         try:
-            arguments[name] = for_display(msgspec.msgpack.decode(raw))
+            arguments[name] = msgspec.msgpack.decode(raw)
         except (msgspec.DecodeError, TypeError):  # Without its class, a record cannot be a key.
-            arguments[name] = MASK if SECRET.encode() in bytes(raw) else bytes(raw)
-    return arguments.pop(NAME_FIELD), arguments
+            arguments[name] = MASK if masks.may_hide(bytes(raw)) else bytes(raw)
+    if isinstance(shown := masks.call(arguments), Masked):  # It is nested too deeply.
+        shown = dict.fromkeys(arguments, MASK)
+    return arguments[NAME_FIELD], {name: it for name, it in shown.items() if name != NAME_FIELD}

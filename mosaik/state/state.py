@@ -72,6 +72,7 @@ class State:
 
         The keys of a deque are its positions, and the values of a set are None. An attribute that is
         one row has the key None. A `Record` or an `EnumMember` stands for a class of the application.
+        Secrets are masked, and excluded fields and private attributes are left out.
 
         Args:
             attribute: The attribute's name, or its stored name.
@@ -98,7 +99,9 @@ class State:
     ) -> dict[Path, int]:
         """Write one file for each attribute, with a typed column for each field. It blocks.
 
-        Secrets are masked. Only their owner can read the files, which appear when all are complete.
+        The values are masked as in `rows`. Only their owner can read the files, which appear when all are
+        complete. The logger `mosaik.admin` warns of what is left out, and of the cells of a CSV file that a
+        spreadsheet would run as formulas. Those cells are written unchanged.
 
         Args:
             directory: A new or empty directory.
@@ -124,10 +127,11 @@ class State:
         return names.get(attribute, attribute)
 
     def _elements(self, attribute: str, wanted: Any) -> Iterator[tuple[Any, Any]]:
-        decode, matches = self._attributes.decoder(attribute), key_matcher(wanted)
+        decode_key, decode_value = self._attributes.decoders(attribute)
+        matches = key_matcher(wanted)
         for _, cell, value in self._attributes.elements(attribute):
-            if matches(key := decode(cell)):
-                yield key, decode(value)
+            if matches(key := decode_key(cell)):
+                yield key, decode_value(value)
 
     def _size(self, name: str) -> int:
         rows = self._attributes.rows

@@ -20,9 +20,10 @@ from typing import Any, Final
 import msgspec
 
 from mosaik._util.validation import Seconds, seconds
-from mosaik.coordination.watching import Watch, buffer_of, restart_watch
+from mosaik.coordination.watching import Watch, buffer_of, event_type_of, restart_watch
+from mosaik.encoding.masking import MASK, Declared, Masked, declared, masked
 from mosaik.encoding.registered import CONVERTERS
-from mosaik.encoding.text_classes import is_secret, is_text_class, to_text
+from mosaik.encoding.text_classes import is_text_class, to_text
 from mosaik.errors import CodecError, Compacted, QueryOffline
 from mosaik.state_machine.protocol.events import Event
 
@@ -48,7 +49,7 @@ async def server_sent_events(
 
     Args:
         watch: A new watch. Pass the same `since` in each of a visitor's requests. A Pydantic model has its
-            usual JSON, in which secrets are masked.
+            usual JSON. Secrets are masked, and excluded fields are left out.
         last_event_id: The request's header `Last-Event-ID`. A forged or invalid one causes a reset.
         duration: The seconds after which the response ends, and the browser reconnects. A web server
             waits for open responses when it stops or reloads. The response also ends without a quorum.
@@ -60,12 +61,13 @@ async def server_sent_events(
     now = asyncio.get_running_loop().time
     deadline = now() + seconds("duration", duration)
     ids = _Ids(watch)
+    of = declared(event_type_of(watch))
     with suppress(QueryOffline):
         yield ids.message(await _resume(watch, ids, last_event_id))
         while now() < deadline or buffer_of(watch).events:
             if buffer_of(watch).events:
                 try:
-                    yield ids.message(_data(await anext(watch)))
+                    yield ids.message(_data(await anext(watch), of))
                 except CodecError:
                     # Without a reset, the browser would ask for it forever.
                     yield ids.message(await _reset(watch))
@@ -137,11 +139,12 @@ async def _reset(watch: Watch[Any]) -> bytes:
     return _RETRY + _RESET
 
 
-def _data(event: Event[Any]) -> bytes:
-    fields = {"revision": event.revision, "key": event.key, "value": event.value}
+def _data(event: Event[Any], of: Declared) -> bytes:
+    value = masked(event.value, of, for_model_dump=True)
+    fields = {"revision": event.revision, "key": event.key, "value": value}
     try:
         return b"data: %b\n" % msgspec.json.encode(fields, enc_hook=_to_json)
-    except TypeError as error:
+    except (TypeError, ValueError) as error:
         raise CodecError(
             f"the event {event.key!r} has no form in JSON: {error}; emit plain values or records"
         ) from error
@@ -150,8 +153,11 @@ def _data(event: Event[Any]) -> bytes:
 def _to_json(value: Any) -> object:
     """Convert what an event may hold, and msgspec lacks."""
     cls: Any = value.__class__
+    if cls is Masked:
+        return MASK
     if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json", by_alias=True)
+        # A warning about a value of the wrong type would quote it.
+        return value.model_dump(mode="json", by_alias=True, warnings=False)
     if cls in CONVERTERS:
         return CONVERTERS[cls].encode(value)
     if issubclass(cls, Mapping):
@@ -159,5 +165,5 @@ def _to_json(value: Any) -> object:
     if cls is deque:
         return list(value)
     if is_text_class(cls):
-        return str(value) if is_secret(cls) else to_text(value)
+        return to_text(value)
     raise TypeError(f"it holds a {cls.__name__}")

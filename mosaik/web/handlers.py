@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
+from mosaik.encoding.masking import masked_error
 from mosaik.errors import MosaikError
 from mosaik.web.statuses import HttpError, http_error
 
@@ -44,7 +45,7 @@ class DjangoErrorMiddleware:
 def _logged(error: Exception) -> HttpError:
     answer = http_error(error)
     if answer.status == 500:
-        _log.error("answered with status 500", exc_info=error)
+        _log.error("answered with status 500", exc_info=masked_error(error))
     elif answer.detail != str(error):
         _log.warning("answered with status %d: %r", answer.status, error)
     return answer

@@ -37,6 +37,7 @@ _UNAVAILABLE: Final = HttpError(503, True, "the service is unavailable; try agai
 _UNKNOWN: Final = HttpError(
     503, False, "the request may have taken effect; repeat it only with the same idempotency key"
 )
+_REFUSED: Final = HttpError(409, True, "the request was refused")
 #: An error has the answer of its nearest class.
 _ANSWERS: Final[dict[type, HttpError]] = {
     errors.InvalidIdempotencyKey: HttpError(400, True, "the idempotency key is missing or invalid"),
@@ -98,6 +99,15 @@ def http_error(error: Exception) -> HttpError:
     if isinstance(error, errors.VersionNotInForce) and error.is_retired:
         return HttpError(422, True, "the request uses something that is no longer supported")
     answer = next((_ANSWERS[cls] for cls in type(error).__mro__ if cls in _ANSWERS), None)
-    if isinstance(error, errors.Rejected) and (answer is None or hasattr(error, "http_status")):
+    if not isinstance(error, errors.Rejected):
+        return answer or _INTERNAL
+    if _has_own_text(type(error)):
+        return answer or _REFUSED
+    if answer is None or hasattr(error, "http_status"):
         return HttpError(getattr(error, "http_status", 409), True, str(error))
-    return answer or _INTERNAL
+    return answer
+
+
+def _has_own_text(cls: type) -> bool:
+    """Return True for the rejections that mosaik raises. It never raises a plain `Rejected`."""
+    return cls is not errors.Rejected and cls.__module__.startswith("mosaik.")

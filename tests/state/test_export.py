@@ -1,5 +1,6 @@
 """`State.export`, with DuckDB as the reader."""
 
+import json
 import sys
 from collections import deque
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ import pydantic
 import pytest
 
 from mosaik import ConfigError, IndexOf, Machine, StoredAs, Table, command
+from mosaik.cli import main
 from mosaik.errors import CodecError
 from mosaik.machines.machine.sweeps.planning import start_sweeps
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
@@ -155,3 +157,22 @@ async def test_failed_export_leaves_no_file_and_replaces_none(
     monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
     with pytest.raises(ConfigError, match=r"mosaik-raft\[arrow\]"):
         state.export("other")
+
+
+class Sheet(Machine, name="sheet"):
+    texts: dict[str, str] = {"=key": "=1+1", "b": " @a", "c": "a=b", "d": "-x"}
+    numbers: dict[int, Decimal] = {-1: Decimal("-1.5")}
+
+
+async def test_csv_export_warns_of_formulas_and_keeps_them_exact(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    async with member(Sheet()) as node:
+        await node.group.backup("backup")
+    for format, count in (("jsonl", 0), ("csv", 1)):
+        assert main(f"state export {format} --format {format} --from backup --json".split()) == 0
+        output, errors = capsys.readouterr()
+        assert len(warnings := json.loads(output)["warnings"]) == errors.count("formula") == count
+        assert all("'value' (3), '_key' (1)" in each for each in warnings)
+    assert Path("csv/texts.csv").read_text() == "_key,value\n=key,=1+1\nb, @a\nc,a=b\nd,-x\n"

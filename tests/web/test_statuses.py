@@ -1,6 +1,8 @@
 """The HTTP status of each error."""
 
 import re
+from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,7 +18,7 @@ EXPECTED = {
     (400, True): "InvalidIdempotencyKey",
     (403, True): "PermissionDenied",
     (409, True): "Rejected DuplicateKey IdempotencyConflict OutOfRange LockUnavailable "
-    "RejectionUnavailable",
+    "RejectionUnavailable InvalidRequest",
     (409, False): "BatchRejected",
     (410, True): "Compacted NotRetained",
     (410, False): "ResultUnavailable",
@@ -58,11 +60,29 @@ def test_documented_table_is_true() -> None:
 
 
 def test_only_plain_rejections_show_their_message() -> None:
-    assert {name for name, it in ANSWERS.items() if "secret" in it.detail} == {
-        "Rejected",
-        "OutOfRange",
-    }
+    assert {name for name, it in ANSWERS.items() if "secret" in it.detail} == {"Rejected"}
     assert http_error(KeyError("secret")) == HttpError(500, False, "internal error")
+
+
+def test_no_rejection_that_mosaik_raises_shows_its_message() -> None:
+    root = Path(errors.__file__).parent
+    sources = {it.relative_to(root).as_posix(): it.read_text("utf-8") for it in root.rglob("*.py")}
+    plain = {name for name, text in sources.items() if re.search(r"\bRejected\((?!\))", text)}
+    # The class itself, an example in a docstring, and a copy of the application's own text.
+    assert plain == {
+        "errors.py",
+        "machines/machine/base.py",
+        "machines/machine/evaluation/runner.py",
+    }
+    for name, text in sources.items():
+        if re.search(r"^class \w+\((Rejected|InvalidRequest)", text, re.MULTILINE):
+            import_module("mosaik." + name.removesuffix(".py").replace("/", "."))
+    classes: list[type[Exception]] = [errors.Rejected]
+    for cls in classes:
+        classes += cls.__subclasses__()
+    own = [cls for cls in classes[1:] if cls.__module__.startswith("mosaik.")]
+    assert {"KeyValueRejected", "OutOfRange"} < {cls.__name__ for cls in own}
+    assert [cls for cls in own if "secret" in http_error(cls.__new__(cls, "secret")).detail] == []
 
 
 def test_only_safe_retries_are_invited() -> None:

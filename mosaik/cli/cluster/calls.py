@@ -23,6 +23,7 @@ from mosaik.encoding.annotations import (
     union_members,
 )
 from mosaik.encoding.codec import decode_json
+from mosaik.encoding.masking import masked_text
 from mosaik.encoding.records import is_record
 from mosaik.errors import CommandFailed, VersionNotInForce
 from mosaik.groups.importing import ROW_TIMEOUT
@@ -31,6 +32,7 @@ from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.schema.calls.pack import Pack
 from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.state_machine import internals_of
 
 _json_option: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print the JSON on one line."
@@ -53,8 +55,8 @@ async def query(
 
     ARGUMENTS is a JSON object, such as '{"seat": "A1"}'. The read is linearizable.
     """
-    result = await client.query(_build(machine, "query", name, arguments))
-    click.echo(format_value(result, indent=None if as_json else 2))
+    request = _build(machine, "query", name, arguments)
+    _print_result(machine, request, await client.query(request), as_json)
 
 
 @click.command()
@@ -124,8 +126,15 @@ async def execute(
         raise CommandFailed(
             f"{name} failed on the leader, whose log has the details, and had no effect: {error}"
         ) from error.__cause__
-    click.echo(format_value(applied.result, indent=None if as_json else 2))
+    _print_result(machine, command, applied.result, as_json)
     return Exit.OK
+
+
+def _print_result(
+    machine: StateMachine[Any, Any, Any], request: Any, result: Any, as_json: bool
+) -> None:
+    of = internals_of(machine).result_type(request)
+    click.echo(format_value(result, of, indent=None if as_json else 2))
 
 
 def _row_timeout() -> float:
@@ -178,4 +187,4 @@ def _argument(name: str, text: msgspec.Raw, of: Any) -> Any:
         # Validators and default factories run only at the caller, which is this process.
         return decode_json(text, of, construct=True)
     except ValueError as error:
-        raise ValueError(f"{name}: {error}") from error
+        raise ValueError(f"{name}: {masked_text(error)}") from None

@@ -13,13 +13,15 @@ import msgspec
 
 from mosaik.encoding.clocks import show_clock
 from mosaik.encoding.codec import to_plain
+from mosaik.encoding.masking import Masked, declared, masked
 from mosaik.encoding.records import is_attrs_class, is_model, is_object_class
-from mosaik.encoding.text_classes import MASK, is_secret, is_text_class
+from mosaik.encoding.text_classes import is_text_class
 from mosaik.primitives.ids import Digest
 
 
-def format_value(value: object, *, indent: int | None = None) -> str:
-    """Format a value as JSON. One that JSON cannot hold becomes a string with its ``repr``."""
+def format_value(value: object, of: Any = Any, *, indent: int | None = None) -> str:
+    """Format a value of a declared type as masked JSON. One that JSON cannot hold becomes its ``repr``."""
+    value = masked(value, declared(of))
     try:
         text = json.dumps(msgspec.to_builtins(_simplify(value), enc_hook=_convert))
         # NaN and Infinity are not JSON, so they become strings.
@@ -31,8 +33,8 @@ def format_value(value: object, *, indent: int | None = None) -> str:
 def _simplify(value: Any) -> Any:
     """Replace what msgspec does not support, and attrs objects, whose private fields it would drop."""
     cls: Any = value.__class__
-    if is_text_class(cls):
-        return MASK if is_secret(cls) else str(value)
+    if cls is Masked or is_text_class(cls):
+        return str(value)
     if isinstance(getattr(value, "tzinfo", None), ZoneInfo) and issubclass(cls, datetime | time):
         return show_clock(value)
     if issubclass(cls, Mapping) or is_model(cls):
@@ -44,14 +46,14 @@ def _simplify(value: Any) -> Any:
         for name in cls.__struct_fields__:
             msgspec.structs.force_setattr(value, name, _simplify(getattr(value, name)))
     elif is_object_class(cls):
-        declared = cls.__attrs_attrs__ if is_attrs_class(cls) else fields(cls)
-        held = {each.name: getattr(value, each.name, msgspec.UNSET) for each in declared}
+        members = cls.__attrs_attrs__ if is_attrs_class(cls) else fields(cls)
+        held = {each.name: getattr(value, each.name, msgspec.UNSET) for each in members}
         return {name: _simplify(item) for name, item in held.items() if item is not msgspec.UNSET}
     return value
 
 
 def _simplify_key(key: Any) -> Any:
-    return _simplify(key) if is_text_class(key.__class__) else key
+    return str(key) if isinstance(key, Masked) or is_text_class(key.__class__) else key
 
 
 def _convert(value: Any) -> Any:

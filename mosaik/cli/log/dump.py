@@ -25,8 +25,7 @@ from mosaik.cli.options import (
 from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.encoding.digest import short
-from mosaik.encoding.text_classes import MASK, SECRET
-from mosaik.encoding.text_form import for_display
+from mosaik.encoding.masking import MASK, Masked
 from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.machine.tasks.commands import FinishRun
@@ -38,9 +37,10 @@ from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.calls.pack import PACK_NAME
 from mosaik.schema.record_changes import describe_record_changes
 from mosaik.schema.recorded import read_record, require_well_formed, revision_of
+from mosaik.state.attributes import Attributes
 from mosaik.state.changes import RowChange, touched_by
+from mosaik.state.declared import Masks
 from mosaik.state.text import value_text
-from mosaik.state.values import StandIns
 from mosaik.state_machine.protocol.calls import name_of, preview, text_of
 from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.state_machine.values.stream import Reader, unpack
@@ -97,14 +97,14 @@ def dump(
                 changes = rows.of(item) if isinstance(item, Entry) else None
                 recorded = records.describe(item)
                 if as_json:
-                    fields = {"group": group_id.hex(), **entry_fields(item, rows.classes)}
+                    fields = {"group": group_id.hex(), **entry_fields(item, rows.recorded)}
                     if changes is not None:
                         fields["changes"] = [*map(change_fields, changes)]
                     if recorded:
                         fields["schema_changes"] = recorded
                     line = json.dumps(fields)
                 else:
-                    lines = [prefix + format_entry(item, rows.classes)]
+                    lines = [prefix + format_entry(item, rows.recorded)]
                     lines += [printable(recorded)] if recorded else []
                     line = _ROW_BREAK.join([*lines, *_format_rows(item, changes)])
                 # Not click.echo: its flush after every line would take a third of the run time.
@@ -147,7 +147,7 @@ def _format_rows(item: Item, changes: list[RowChange] | None) -> Iterator[str]:
                 yield f"changes {', '.join(names)}"
 
 
-def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
+def entry_fields(item: Item, known: Attributes = UNRECORDED) -> dict[str, Any]:
     """Return the JSON fields of an entry, or of a range of corrupt or pruned entries."""
     if isinstance(item, PrunedRange):
         return {"index": item.first, "last": item.last, "pruned": True, "snapshot": item.snapshot}
@@ -177,22 +177,22 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
                 "key": header.key.hex(),
                 "change": header.change.hex(),
             }
-        if outcome := _outcome(item.payload, classes):
+        if outcome := _outcome(item.payload, known):
             fields["outcome"] = outcome
-        return {**fields, "payload": decode_payload(item.payload)}
+        return {**fields, "payload": decode_payload(item.payload, known)}
     except ValueError:
-        return {**fields, "hex": _hex(item.payload)}
+        return {**fields, "hex": _hex(item.payload, known)}
 
 
-def _hex(payload: bytes, count: int | None = None) -> str:
-    """Return the first bytes of a payload in hexadecimal, unless a secret is among them."""
+def _hex(payload: bytes, known: Attributes, count: int | None = None) -> str:
+    """Return the first bytes of a payload in hexadecimal, unless a secret may be among them."""
     # Effects are left out, because nothing marks the secrets in their rows.
     with suppress(CodecError):
         _, payload = split_effects(payload)
-    return MASK if SECRET.encode() in payload else payload[:count].hex()
+    return MASK if known.masks.may_hide(payload) else payload[:count].hex()
 
 
-def format_entry(item: Item, classes: StandIns) -> str:
+def format_entry(item: Item, known: Attributes) -> str:
     """Format an entry, or a range of unreadable ones, on one line."""
     if isinstance(item, PrunedRange):
         return printable(str(item))
@@ -203,11 +203,11 @@ def format_entry(item: Item, classes: StandIns) -> str:
         timestamp = f"{time[:-3]}Z"
     except (OverflowError, ValueError, OSError):
         timestamp = f"{item.time_ms} ms"
-    kind, payload = item.kind.name.lower(), format_payload(item, _PAYLOAD_CHARS, classes)
+    kind, payload = item.kind.name.lower(), format_payload(item, _PAYLOAD_CHARS, known)
     return f"{item.index:>8}  term {item.term:<4} {timestamp}  {kind:<8} {payload}".rstrip()
 
 
-def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED) -> str:
+def format_payload(entry: Entry[Any], limit: int, known: Attributes = UNRECORDED) -> str:
     """Format a payload on one line without control characters, shortened after ``limit`` characters."""
     payload = entry.payload
     if not payload:
@@ -222,20 +222,20 @@ def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED
         elif entry.kind is EntryKind.MIGRATION:
             text = f"{len(payload):,} bytes of changes"
         elif (header := entry.session) is None:
-            text = _format_command(payload, classes)
+            text = _format_command(payload, known)
         elif header.op is SessionOp.COMMAND:
-            text = f"{header}: {_format_command(payload, classes)}"
+            text = f"{header}: {_format_command(payload, known)}"
         else:
             text = str(header)
     except (ValueError, CodecError):
         # Two digits per byte, and just enough to exceed the limit.
-        text = _hex(payload, limit // 2 + 1)
+        text = _hex(payload, known, limit // 2 + 1)
     if len(text) > limit:
         return f"{text[:limit]}... ({len(payload):,} bytes)"
     return text
 
 
-def decode_payload(payload: bytes) -> Any:
+def decode_payload(payload: bytes, known: Attributes = UNRECORDED) -> Any:
     """Decode a MessagePack command into JSON types, skipping any session header.
 
     Byte strings become hex with a ``0x`` prefix, and secrets are masked.
@@ -248,7 +248,10 @@ def decode_payload(payload: bytes) -> Any:
         return None
     try:
         value = msgspec.to_builtins(
-            for_display(_decode_command(command)), str_keys=True, builtin_types=(bytes,)
+            _decode_command(command, known.masks),
+            str_keys=True,
+            builtin_types=(bytes,),
+            enc_hook=_mask_to_text,
         )
         # The round trip rejects what JSON cannot represent, such as infinity.
         return json.loads(json.dumps(value, default=_bytes_to_hex, allow_nan=False))
@@ -256,29 +259,29 @@ def decode_payload(payload: bytes) -> Any:
         raise ValueError(f"cannot convert the payload to JSON: {error}") from error
 
 
-def _decode_command(command: bytes) -> Any:
+def _decode_command(command: bytes, masks: Masks) -> Any:
     """Also decode the command that a task has returned, and those of a pack. Hex would show their secrets."""
-    decoded = msgspec.msgpack.decode(command)
+    decoded = masks.call(msgspec.msgpack.decode(command))
     with suppress(TypeError, KeyError):
         if decoded[NAME_FIELD] == name_of(FinishRun) and decoded["command"]:
-            decoded["command"] = msgspec.msgpack.decode(decoded["command"])
+            decoded["command"] = masks.call(msgspec.msgpack.decode(decoded["command"]))
         elif decoded[NAME_FIELD] == PACK_NAME:
-            decoded["calls"] = [*map(msgspec.msgpack.decode, decoded["calls"])]
+            decoded["calls"] = [masks.call(msgspec.msgpack.decode(it)) for it in decoded["calls"]]
     return decoded
 
 
-def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
+def _outcome(payload: bytes, known: Attributes) -> dict[str, Any]:
     """Return the JSON fields of a command's effects, or none. Raise `ValueError` if they are malformed."""
     encoded, submitted = split_effects(payload)
-    header, _ = unwrap(submitted)
+    header, command = unwrap(submitted)
     if encoded is None or (header and header.op not in (SessionOp.COMMAND, SessionOp.REPEAT)):
         return {}
     if not encoded:
         return {"status": "not_run"}
     try:
         effects = decode_effects(encoded)
-        result = _describe_result(effects, classes)
-        attributes = [*map(classes.attribute_label, touched_by(effects))]
+        result = _describe_result(effects, _name_in(command), known)
+        attributes = [*map(known.label, touched_by(effects))]
     except (msgspec.MsgspecError, RecursionError, AttributeError, LookupError, TypeError) as error:
         raise ValueError(f"cannot decode the effects: {error}") from error
     return {
@@ -289,26 +292,43 @@ def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     }
 
 
-def _describe_result(effects: CommandEffects, classes: StandIns) -> str:
+def _name_in(command: bytes) -> object:
+    with suppress(msgspec.MsgspecError, KeyError):
+        fields = msgspec.msgpack.decode(command, type=dict[str, msgspec.Raw])
+        return msgspec.msgpack.decode(fields[NAME_FIELD])
+    return None
+
+
+def _describe_result(effects: CommandEffects, name: object, known: Attributes) -> str:
     encoded = effects.result
     if not isinstance(encoded, bytes):
-        return repr(encoded)
+        return repr(known.masks.result(name, encoded))
     if effects.status in (CommandStatus.TOO_NEW, CommandStatus.DEFERRED):
         return encoded.decode()
     result = _results.decode(encoded)
     if isinstance(result, UnavailableResult):  # It holds a class of the application.
         with suppress(ValueError, TypeError, ArithmeticError, msgspec.MsgspecError):
-            return value_text(Reader(classes).read(iter(unpack(encoded))))
+            return value_text(
+                known.masks.result(name, Reader(known.classes).read(iter(unpack(encoded))))
+            )
         return f"<{len(encoded):,} bytes>"
-    return text_of(result) if isinstance(result, ERROR_RESULTS) else preview(result)
+    if isinstance(result, ERROR_RESULTS):
+        return text_of(result)
+    return preview(known.masks.result(name, result))
 
 
-def _format_command(payload: bytes, classes: StandIns) -> str:
-    text = json.dumps(decode_payload(payload), ensure_ascii=False, separators=(",", ":"))
-    if outcome := _outcome(payload, classes):
+def _format_command(payload: bytes, known: Attributes) -> str:
+    text = json.dumps(decode_payload(payload, known), ensure_ascii=False, separators=(",", ":"))
+    if outcome := _outcome(payload, known):
         # The status comes first, because a long line loses its end.
         text = f"{outcome['status']} {text}"
     return printable(f"{text} -> {outcome['result']}" if "result" in outcome else text)
+
+
+def _mask_to_text(value: object) -> str:
+    if isinstance(value, Masked):
+        return MASK
+    raise TypeError(f"{type(value).__name__} is not a JSON type")
 
 
 def _bytes_to_hex(value: object) -> str:

@@ -15,13 +15,14 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.admin.verify import PrunedRange, dump_log
 from mosaik.cli.output import format_error, print_warning
 from mosaik.errors import CodecError, ConfigError, CorruptEntry, MosaikError
+from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.session_header import split_effects
+from mosaik.state.attributes import Attributes
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of
-from mosaik.state.values import StandIns
 from mosaik.storage.backup.format import (
     LogHeader,
     check_backup,
@@ -36,7 +37,7 @@ from mosaik.storage.store.verify import Finding
 
 Item = Entry[Any] | Finding | PrunedRange
 #: Without a version's record, a member of an enum is read as a record with one field.
-UNRECORDED: Final = StandIns(MachineRecord())
+UNRECORDED: Final = Attributes(Rows(), MachineRecord())
 
 
 class DumpedLog(NamedTuple):
@@ -106,11 +107,16 @@ class ChangedRows:
         self._covered = log.base.last_included.index if log.base else 0
         self._replay: Replay | None = None
         self._has_failed = False
+        #: An entry that the snapshot covers is masked by the snapshot's record.
+        self._of_base = UNRECORDED
+        with suppress(msgspec.MsgspecError):
+            if log.base is not None:
+                self._of_base = Attributes(Rows(), log.base.metadata.machine)
 
     @property
-    def classes(self) -> StandIns:
-        """What reads the result of the last entry."""
-        return self._replay.attributes.classes if self._replay else UNRECORDED
+    def recorded(self) -> Attributes:
+        """What reads and masks the call and the result of the last entry."""
+        return self._replay.attributes if self._replay else self._of_base
 
     def of(self, entry: Entry[Any]) -> list[RowChange] | None:
         """Return the changes of the next entry, or None if the state before it is not at hand."""

@@ -9,6 +9,7 @@ from enum import Enum
 from typing import Any, Final
 
 from mosaik.encoding.constant_defaults import constant_default
+from mosaik.encoding.masking import MASK, Masked, declared, masked
 from mosaik.encoding.records import RecordField, fields_of
 from mosaik.encoding.schema import described_fields
 from mosaik.errors import MosaikError
@@ -74,6 +75,8 @@ def _describe_field(field: RecordField) -> Any:
         default = constant_default(field)
     except TypeError:
         return "(varies)"
+    if isinstance(masked(default, declared(field.annotation)), Masked):
+        return MASK
     return _describe(Classes([field.annotation], drop_factories=True, omits_since=False), default)
 
 

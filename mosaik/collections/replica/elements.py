@@ -13,7 +13,7 @@ from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.encoding.schema import describe_shape
 from mosaik.encoding.type_info import find_unhashable, type_info, walk
-from mosaik.errors import CodecError, ConfigError, Rejected
+from mosaik.errors import CodecError, ConfigError, InvalidRequest
 
 T = TypeVar("T")
 
@@ -113,7 +113,7 @@ class Priorities(Elements[T]):
         try:
             _require_comparable(self.decode(encoded))
         except CodecError:  # Its text may differ between replicas.
-            raise Rejected("the priority is not of this queue's type") from None
+            raise InvalidRequest("the priority is not of this queue's type") from None
 
 
 def _is_ordered(part: inspect.Type) -> bool:
@@ -128,8 +128,8 @@ def _require_comparable(priority: object) -> None:
         for part in parts:
             _require_comparable(part)
     elif isinstance(priority, float) and math.isnan(priority):
-        raise Rejected("NaN cannot be a priority, because it has no order; use a number")
+        raise InvalidRequest("NaN cannot be a priority, because it has no order; use a number")
     elif isinstance(priority, datetime) and priority.tzinfo is None:
-        raise Rejected(
+        raise InvalidRequest(
             f"the priority {priority} has no time zone; use one, as in datetime.now(UTC)"
         )

@@ -42,6 +42,7 @@ from mosaik._system.shortage import may_be_shortage
 from mosaik._util.pacing import Backoff
 from mosaik.config import BackupSection
 from mosaik.consensus import Consensus, View
+from mosaik.encoding.masking import masked_error
 from mosaik.errors import (
     ApplyError,
     ConfigError,
@@ -283,7 +284,7 @@ class RunningGroup:
         except MosaikError as error:
             self._add_reset_advice(error)
             # Log the traceback only if the application's own code raised.
-            cause = error.__cause__ if isinstance(error, ApplyError) else None
+            cause = masked_error(error.__cause__) if isinstance(error, ApplyError) else None
             extra = self.activity.log_fields("ended")
             log.error("%s: ended: %s", self.config, error, exc_info=cause, extra=extra)  # noqa: TRY400 - raised later
             self.cause = error

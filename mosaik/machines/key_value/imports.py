@@ -15,7 +15,7 @@ earlier one counts as compacted. Leases are only collected until then, so none e
 from itertools import pairwise
 from typing import Final
 
-from mosaik.errors import Rejected
+from mosaik.errors import InvalidRequest
 from mosaik.machines.key_value.requests import (
     BeginImport,
     Checkpoint,
@@ -47,13 +47,13 @@ def refuse_clients(request: object) -> None:
 def require_current(store: Store, request: ImportRequest) -> None:
     """Raise `Rejected` unless a request belongs to the unfinished import."""
     if request.id != store.import_id:
-        raise Rejected("another import has replaced this one; let that one finish")
+        raise InvalidRequest("another import has replaced this one; let that one finish")
 
 
 def begin(store: Store, command: BeginImport) -> None:
     """Apply a `BeginImport`."""
     if store.size and not store.import_id:
-        raise Rejected(
+        raise InvalidRequest(
             f"the group is not empty: it has {len(store.items):,} keys and "
             f"{len(store.leases.records):,} leases. Import into a new group"
         )
@@ -75,7 +75,7 @@ def add(store: Store, command: ContinueImport) -> None:
     keys = [item.key for item in command.items]
     is_sorted = all(low < high for low, high in pairwise(map(sort_key, keys)))
     if not is_sorted or any(map(store.items.get, keys)):
-        raise Rejected("an import must add each key once, in ascending order")
+        raise InvalidRequest("an import must add each key once, in ascending order")
     for item in command.items:
         store.add(item)
     store.imported_leases.update({lease.id: lease for lease in command.leases})
@@ -85,7 +85,9 @@ def finish(store: Store, command: FinishImport, at: ApplyContext) -> int:
     """Apply a `FinishImport`."""
     require_current(store, command)
     if missing := store.used_leases - store.imported_leases.keys():
-        raise Rejected(f"the import has keys of lease {min(missing)}, but not the lease; repeat it")
+        raise InvalidRequest(
+            f"the import has keys of lease {min(missing)}, but not the lease; repeat it"
+        )
     for lease in store.imported_leases.values():
         store.leases.adopt(lease, at)
     store.imported_leases.clear()

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from mosaik.errors import Rejected
+from mosaik.errors import InvalidRequest
 from mosaik.machines.key_value.ranges import Page
 from mosaik.state_machine.protocol.events import Item
 
@@ -21,7 +21,7 @@ Reason = Literal[
 ]
 
 
-class KeyValueRejected(Rejected):
+class KeyValueRejected(InvalidRequest):
     """A `KeyValue` store refused a request. Nothing was changed.
 
     Attributes:

@@ -1,7 +1,9 @@
 """Writes a directory with one file for each attribute. The files get their names when all are complete."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from functools import partial
 from itertools import chain, takewhile
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -14,8 +16,9 @@ from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
+from mosaik.schema.model import Schema, tag_of
 from mosaik.state.attributes import Attributes, unknown_attribute
-from mosaik.state.export.formats import WRITERS, Writer
+from mosaik.state.export.formats import WRITERS, Writer, find_formula_headings, find_formulas
 from mosaik.state.export.plain import Plain
 from mosaik.state.export.table import Table
 from mosaik.state.values import NoValue
@@ -48,6 +51,7 @@ def write_directory(
     names = _select(attributes, wanted)
     counts: dict[Path, int] = {}
     drafts: dict[Path, Path] = {}
+    formulas: dict[Path, Counter[str]] = {}
     try:
         check_target(directory, format)
         make_directory(directory, sync_output_directory)
@@ -60,7 +64,7 @@ def write_directory(
                 drafts[path] = draft_of(path)
                 with open(drafts[path], "xb", opener=open_movable) as file:
                     cleanup.callback(drafts[path].unlink, missing_ok=True)
-                    _write_file(file, table, WRITERS[format], label, progress)
+                    formulas[path] = _write_file(file, table, format, label, progress)
                 counts[path] = table.count
             for path, draft in drafts.items():
                 draft.rename(path)
@@ -71,7 +75,27 @@ def write_directory(
         raise StorageUnavailable(f"{directory} cannot be written: {error}") from error
     for field in sorted(plain.lacking):
         warn(f"{field} is empty in some rows: they have its default, which only the code holds")
+    for field in _excluded_within(plain.schema, names.values()):
+        warn(f"{field} is left out: it has exclude=True")
+    for path, found in formulas.items():
+        if found:
+            warn(_describe_formulas(path, found))
     return counts
+
+
+def _excluded_within(schema: Schema, names: Iterable[str]) -> list[str]:
+    types = [schema.attributes[name].type for name in names if name in schema.attributes]
+    tags = {*map(tag_of, schema.reachable(types))} & schema.classes.keys()
+    fields = ((tag, *each) for tag in tags for each in schema.classes[tag].fields.items())
+    return sorted(schema.label(tag, name) for tag, name, field in fields if field.is_excluded)
+
+
+def _describe_formulas(path: Path, found: Counter[str]) -> str:
+    columns = ", ".join(f"{name!r:.40} ({count:,})" for name, count in found.most_common(5))
+    return (
+        f"{path} has cells that a spreadsheet would run as a formula, in the columns {columns}. They are "
+        "written unchanged; import these columns as text, or export as parquet or jsonl"
+    )
 
 
 def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
@@ -94,15 +118,24 @@ def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
 
 
 def _write_file(
-    file: BinaryIO, table: Table, write: Writer, label: str, progress: ProgressTracker
-) -> None:
+    file: BinaryIO, table: Table, format: str, label: str, progress: ProgressTracker
+) -> Counter[str]:
+    """Return the number of formulas in each column, if the format is CSV."""
+    formulas = Counter[str]()
+
+    def on_batch(advance: ProgressCallback, batch: list[list[Any]]) -> None:
+        advance(len(batch[0]))
+        if format == "csv":
+            formulas.update(find_formulas(table.headings, batch))
+
     is_complete = False
     while not is_complete:  # At most twice, because the first attempt sees all values.
         file.seek(0)
         file.truncate()
+        formulas.clear()
         with progress(f"writing {label}", table.count) as advance:
             try:
-                is_complete = _attempt(file, table, write, advance)
+                is_complete = _attempt(file, table, WRITERS[format], partial(on_batch, advance))
             except (RecursionError, ValueError) as error:
                 is_deep = isinstance(error, RecursionError)
                 reason = "a value contains itself or is nested too deeply" if is_deep else error
@@ -112,15 +145,20 @@ def _write_file(
                 ) from None
     file.flush()
     sync_file(file.fileno())
+    if format == "csv":
+        formulas.update(find_formula_headings(table.headings))
+    return formulas
 
 
-def _attempt(file: BinaryIO, table: Table, write: Writer, advance: ProgressCallback) -> bool:
+def _attempt(
+    file: BinaryIO, table: Table, write: Writer, on_batch: Callable[[list[list[Any]]], None]
+) -> bool:
     """Write with the columns of the first batch. Return False if a later batch has widened them."""
 
     def read() -> Iterator[list[list[Any]]]:
         for batch in table.batches():
             yield batch
-            advance(len(batch[0]))
+            on_batch(batch)
 
     batches = read()
     first = next(batches)

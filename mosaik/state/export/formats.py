@@ -1,7 +1,7 @@
 """Encodes batches of columns as Parquet, CSV or JSON Lines."""
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO, Final
 
 import msgspec
@@ -16,6 +16,8 @@ Writer = Callable[[BinaryIO, list[Heading], Batches], None]
 #: The bytes of columns that are gathered for one row group of a Parquet file.
 _GROUP_BYTES: Final = 16 << 20
 _needs_quotes: Final = re.compile(r'[",\r\n]|\A\Z').search
+#: A spreadsheet may run a text that starts so, whether or not it has quotes.
+_is_formula: Final = re.compile(r"[\t\r]|\s*[-=+@\uff0d\uff1d\uff0b\uff20]").match
 
 
 def _write_parquet(file: BinaryIO, headings: list[Heading], batches: Batches) -> None:
@@ -76,6 +78,19 @@ def _csv_cells(heading: Heading, values: list[Any]) -> Iterable[str]:
             yield ""
         else:
             yield _quoted(value if type(value) is str and not is_json else json_text(value))
+
+
+def find_formulas(headings: list[Heading], batch: list[list[Any]]) -> Iterator[str]:
+    """Yield the column of each cell of a CSV file that a spreadsheet would run. A number is none."""
+    for heading, values in zip(headings, batch, strict=True):
+        if heading.kind in (Kind.TEXT, Kind.BYTES):
+            texts = filter(None, _json_values(heading, values))
+            yield from (heading.name for _ in filter(_is_formula, texts))
+
+
+def find_formula_headings(headings: list[Heading]) -> list[str]:
+    """Do `find_formulas` for the header. The caller of a command may have named an extra field."""
+    return [each.name for each in headings if _is_formula(each.name)]
 
 
 def _quoted(text: str) -> str:

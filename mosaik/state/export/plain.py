@@ -72,12 +72,13 @@ class Plain:
         return [each for each in references if self.schema.classes[each.name].kind in kinds]
 
     def field_types(self, record: Reference) -> dict[str, Type]:
-        """Return the type of each field by its name in the code."""
+        """Return the type of each field by its name in the code. Excluded fields are left out."""
         if record not in self._fields:
             fields = self.schema.classes[record.name].fields.items()
             self._fields[record] = {
                 field.label or name: bound_type(field.type, record.arguments)
                 for name, field in fields
+                if not field.is_excluded
             }
         return self._fields[record]
 

@@ -77,10 +77,10 @@ class Table:
         elements = iter(self._elements)
         while rows := [*islice(elements, _BATCH_ROWS)]:
             yield rows
-        decode = self._attributes.decoder(self._name)
+        decode_key, decode_value = self._attributes.decoders(self._name)
         size = 0
         for _, key, value in self._attributes.elements(self._name):
-            rows.append((decode(key), decode(value)))
+            rows.append((decode_key(key), decode_value(value)))
             size += len(value) if isinstance(value, bytes | str) else 0
             if len(rows) == _BATCH_ROWS or size >= _BATCH_BYTES:
                 yield rows

@@ -6,6 +6,8 @@ import reprlib
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 
+from mosaik.encoding.masking import declared, masked, masked_text
+
 C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
@@ -66,17 +68,21 @@ def name_of(cls: Any) -> str:
     return tag if isinstance(tag, str) else str(cls.__name__).lstrip("_")
 
 
-def preview(command: object) -> str:
-    """Return a bounded ``repr``, which is safe for values that are deep, large or cyclic."""
+def preview(value: object) -> str:
+    """Return the masked and bounded ``repr`` of a value, even if it is deep, large or cyclic."""
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
-    return f"{brief.repr(command):.200}"
+    try:
+        return f"{brief.repr(masked(value, declared())):.200}"
+    except Exception:  # noqa: BLE001 - a copy and an annotation run the application's code
+        return f"<{type(value).__name__}>"
 
 
 def text_of(error: BaseException | None, limit: int = 1000) -> str:
-    """Return a bounded and encodable ``str`` of an application's exception, even if that raises."""
+    """Return a masked, bounded and encodable ``str`` of an application's exception, even if that raises."""
     try:
-        return str(error)[:limit].encode(errors="replace").decode()
+        text = str(None) if error is None else masked_text(error)
+        return text[:limit].encode(errors="replace").decode()
     except Exception:  # noqa: BLE001 - `__str__` is application code
         return "<str() raised an exception>"
 

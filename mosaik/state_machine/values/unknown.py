@@ -37,6 +37,8 @@ class Unknown:
 
     type_name: str
     value: Any
+    #: Outputs mask a dict in this field.
+    __undescribed__ = "value"
 
     def __hash__(self) -> int:
         return hash(repr(self))  # It may be a key, although its value is a dict.

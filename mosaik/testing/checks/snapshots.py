@@ -8,10 +8,12 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.masking import declared, masked
 from mosaik.errors import Rejected
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.primitives.position import Cursor
+from mosaik.state_machine.protocol.calls import preview
 from mosaik.state_machine.protocol.isolation import Isolation
 from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
@@ -106,7 +108,7 @@ class _Script:
         results: _Observations = {}
         for index, encoded in enumerate(self._commands[start:end], start + 1):
             command = self._codec.decode(encoded)
-            name = f"the result of command {index}, {_repr.repr(command)},"
+            name = f"the result of command {index}, {preview(command)},"
             context = ApplyContext(Cursor(1, index), _START_MS + 1000 * (index - 1), bytes(32))
             result = Isolation().run(_result_of, machine, command, context)
             results[name] = _describe(name, result)
@@ -194,4 +196,4 @@ def _describe(name: str, value: Any) -> tuple[str, str]:
             f"{name} holds a {', a '.join(opaque)}, which cannot be compared. Define "
             "__getstate__() to return its contents or to leave it out."
         )
-    return digest, _repr.repr(value)
+    return digest, _repr.repr(masked(value, declared()))

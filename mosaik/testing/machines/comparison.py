@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from mosaik._system.forks import call_in_fork
+from mosaik.encoding.masking import declared, masked
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.state_machine.protocol.calls import Query
 from mosaik.testing.harness import MachineHarness
@@ -167,7 +168,7 @@ class Comparison:
 
 def _observe(value: Any) -> _Seen:
     leaves = {path: unordered_leaves(leaf) for path, leaf in leaves_of(value)}
-    return _Seen(f"{value!r:.300}", leaves, unordered_leaves(value))
+    return _Seen(f"{masked(value, declared())!r:.300}", leaves, unordered_leaves(value))
 
 
 def _by_path(run: _Observations) -> dict[tuple[str, Any], Any]:

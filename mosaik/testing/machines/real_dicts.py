@@ -81,5 +81,5 @@ def require_same_answer(
         for _ in range(ROUNDS)
     ):
         raise AssertionError(
-            f"{preview(query)} returns {answer!r:.300}, but {real!r:.300} with real dicts. {REMEDY}"
+            f"{preview(query)} returns {preview(answer)}, but {preview(real)} with real dicts. {REMEDY}"
         )

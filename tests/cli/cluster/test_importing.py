@@ -56,6 +56,11 @@ class Box(pydantic.BaseModel, Generic[T]):
     item: T
 
 
+class Account(pydantic.BaseModel):
+    name: str
+    digest: str = pydantic.Field(default="", exclude=True)
+
+
 class Item(pydantic.BaseModel, extra="allow"):
     id: pydantic.PositiveInt
     text: str = "default"
@@ -263,6 +268,10 @@ def test_csv_cells_are_read_by_the_declared_types(
         (b"a\nann", int | str, "as in JSON"),
         (b"a\n\n", int, "the cell is empty"),
         (b"a\n**********", pydantic.SecretStr | None, "masked"),
+        (b"a\n**********", str, "masked"),
+        (b'a\n"[""**********""]"', list[str], "masked"),
+        (b"name\nann", Account, "Account.digest is missing"),
+        (b'a\n"[{""name"": ""ann""}]"', list[Account], "Account.digest is missing"),
         (b"a,b\n1,2", int, "unknown column 'b'; call takes the columns: a"),
         (b"a;b\n1;2", int, "separate the columns with commas"),
         (b"a\tb\n1\t2", int, "separate the columns with commas"),

@@ -84,7 +84,7 @@ def test_state_tools_hide_a_retired_value_before_it_is_deleted(kind: tuple[Edit,
     record_without_sweeping(harness, release(retired, renamed, *kind))
     attributes = Attributes(harness._runner.rows, harness._record)
     *_, (_, _, cell) = attributes.elements("orders")
-    assert attributes.decoder("orders")(cell).fields == {"cents": ROWS - 1, "fax": "kept"}
+    assert attributes.decoders("orders")[1](cell).fields == {"cents": ROWS - 1, "fax": "kept"}
 
 
 def test_move_of_an_attribute_is_refused_until_its_retired_values_are_deleted() -> None:

@@ -5,7 +5,7 @@ the text of a CSV cell becomes JSON, so "007" is never a number in one row and a
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
@@ -15,16 +15,19 @@ import msgspec
 
 from mosaik.encoding.annotations import annotations_within, bare_type, class_in, union_members
 from mosaik.encoding.codec import json_decoder
+from mosaik.encoding.masking import MASK, excluded_fields
+from mosaik.encoding.records import fields_of, is_model, is_record
 from mosaik.encoding.registered import CONVERTERS
-from mosaik.encoding.text_classes import MASK, is_secret
 from mosaik.encoding.text_form import is_textual
 from mosaik.encoding.wire_type import extended, validated_class
 from mosaik.primitives.ids import Digest
-from mosaik.state.export.plain import NOT_FINITE, json_scalar
+from mosaik.state.export.plain import COLLECTIONS, NOT_FINITE, json_scalar
 
 #: What an empty cell gives if the argument or field should get its default.
 OMITTED: Final = object()
 
+_BARE_MASK: Final = MASK.encode()
+_MASK_IN_JSON: Final = msgspec.json.encode(MASK)
 _BOOLEANS: Final = {"true": b"true", "false": b"false"}
 _NOT_FINITE: Final = {
     f"{quote}{text}{quote}".encode(): float(text)
@@ -51,22 +54,23 @@ class CellReader:
         self._takes_only_numbers = float in classes and self._classes <= {int, float}
         self._takes_any_text = str in map(class_in, union_members(of)) and self._takes_only_text
         within = (class_in(part) for _, part in annotations_within(of))
-        self._has_secret = any(isinstance(cls, type) and is_secret(cls) for cls in within)
+        self._has_excluded = any(map(excluded_fields, filter(is_model, within)))
 
     def read(self, cell: Any) -> Any:
         """Return the value of a cell or `OMITTED`, or raise `ValueError`."""
         if cell is None:
             return self._read_empty()
-        if self._is_plain_text and cell.__class__ is str:
+        if self._is_plain_text and cell.__class__ is str and cell != MASK:
             return cell
         if (encoded := self._as_json(cell)) == b"null":
             return self._read_empty()
-        if self._has_secret and f'"{MASK}"'.encode() in encoded:
+        # The type does not matter: the command may take a `str`, and make a secret of it.
+        if _MASK_IN_JSON in encoded or encoded == _BARE_MASK:
             raise ValueError("an export has masked this secret; put the real one in its place")
         if self._takes_only_numbers and encoded in _NOT_FINITE:
             return _NOT_FINITE[encoded]
         try:
-            return self._decode(encoded)
+            value = self._decode(encoded)
         except msgspec.ValidationError:
             raise
         except msgspec.DecodeError:
@@ -74,6 +78,9 @@ class CellReader:
             raise ValueError(
                 f'expected {names}, written as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
             ) from None
+        if self._has_excluded:
+            _require_excluded_fields(value)
+        return value
 
     def read_extra(self, cell: Any) -> Any:
         """Do `read` for a model's extra field. Its column has a cell also in the rows that lack it."""
@@ -103,6 +110,28 @@ class CellReader:
         if isinstance(cell, bytes) and self._classes & {str, Any, object}:
             raise ValueError("the file has bytes, which would arrive as Base64; store them as text")
         return _encode(cell).encode()
+
+
+def describe_lacking(cls: Any, field: str) -> str:
+    """Return the error for a file without an excluded field, which would silently get its default."""
+    return (
+        f"{cls.__name__}.{field} is missing. It has exclude=True, so an export leaves it out; add it "
+        "with its real value or its default"
+    )
+
+
+def _require_excluded_fields(value: Any) -> None:
+    """Raise `ValueError` if a model within a value was not given one of its excluded fields."""
+    cls = value.__class__
+    if is_model(cls) and (lacking := excluded_fields(cls) - value.model_fields_set):
+        raise ValueError(describe_lacking(cls, min(lacking)))
+    parts: Iterable[Any] = ()
+    if is_record(cls):
+        parts = [getattr(value, field.name, None) for field in fields_of(cls)]
+    elif issubclass(cls, (dict, *COLLECTIONS)):
+        parts = value.values() if issubclass(cls, dict) else value
+    for part in parts:
+        _require_excluded_fields(part)
 
 
 #: msgspec would turn a NaN into null.

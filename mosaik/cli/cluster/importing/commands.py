@@ -3,9 +3,10 @@
 from collections.abc import Callable, Collection, Mapping, Set
 from typing import Any, NamedTuple, get_args
 
-from mosaik.cli.cluster.importing.cells import OMITTED, CellReader
+from mosaik.cli.cluster.importing.cells import OMITTED, CellReader, describe_lacking
 from mosaik.cli.cluster.importing.files import ColumnError
 from mosaik.encoding.annotations import bare_type, bound_fields, class_in, unaliased
+from mosaik.encoding.masking import excluded_fields, masked_text
 from mosaik.encoding.records import construct_record, is_record
 from mosaik.encoding.wire_type import allows_extra, extra_type
 from mosaik.state.export.plain import KEY_COLUMN
@@ -27,6 +28,7 @@ class _Fields:
             )
             for it in bound_fields(of)
         }
+        self.excluded = excluded_fields(self.cls)
         self.extra: CellReader | None = None
         if allows_extra(self.cls):
             values = get_args(bare_type(extra_type(self.cls)))[-1]
@@ -95,6 +97,8 @@ class CommandBuilder:
             has_other_separator = len(named) == 1 and (";" in name or "\t" in name)
             remedy = "separate the columns with commas" if has_other_separator else self._takes
             raise ColumnError(f"unknown column {name!r:.100}; {remedy}")
+        if record is not None and (lacking := record.excluded - named.keys()):
+            raise ColumnError(describe_lacking(record.cls, min(lacking)))
         fields = None if record is None else record.sources(named, arguments.readers.keys())
         return _Layout(columns, arguments.sources(given), fields)
 
@@ -111,7 +115,7 @@ class CommandBuilder:
         except TypeError as error:
             text, may_lack_field = f"{error}; {self._takes}", True
         except ValueError as error:
-            text = _describe(error)
+            text = masked_text(error)
             may_lack_field = "Field required" in text  # Pydantic's words
         # A required field has a value if it has a column.
         lacks_column = may_lack_field and not fields.required <= values.keys()
@@ -124,14 +128,7 @@ def _read(sources: list[_Source], cells: dict[str, Any]) -> dict[str, Any]:
         try:
             value = read(cells[column])
         except (ValueError, TypeError) as error:
-            raise ValueError(f"{name}: {_describe(error)}") from None
+            raise ValueError(f"{name}: {masked_text(error)}") from None
         if value is not OMITTED:
             values[name] = value
     return values
-
-
-def _describe(error: Any) -> str:
-    """Return an error's text. That of Pydantic would take several lines, and quote the whole row."""
-    if not error.__class__.__module__.startswith("pydantic_core") or not hasattr(error, "errors"):
-        return str(error)
-    return "; ".join(": ".join([*map(str, each["loc"]), each["msg"]]) for each in error.errors())

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from mosaik.encoding.masking import masked_error
 from mosaik.errors import FrameTooLarge
 from mosaik.groups.runtime.port import CorePort
 from mosaik.schema.calls.names import NO_NAME
@@ -25,7 +26,7 @@ def report_query_failure(port: CorePort, index: int, method: type, error: Except
     if port.failures.is_news((method, type(error))):
         message = f"query {name_of(method)} failed with {type(error).__name__} at index {index}"
         extra = port.activity.log_fields("query_failed", index=index)
-        log.error("%s: %s", port.name, message, exc_info=error, extra=extra)
+        log.error("%s: %s", port.name, message, exc_info=masked_error(error), extra=extra)
 
 
 def report_too_large(port: CorePort, commands: Sequence[object], error: FrameTooLarge) -> None:

@@ -29,6 +29,7 @@ from mosaik.primitives.session_header import (
     stamp_of,
     unwrap,
 )
+from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 
@@ -170,7 +171,7 @@ def calling(machine: object, method: str, index: int) -> Generator[None]:
         yield
     except Exception as error:  # Application code may raise anything.
         raise ApplyError(
-            f"{type(machine).__name__} raised {type(error).__name__} in {method}(): {error}",
+            f"{type(machine).__name__} raised {type(error).__name__} in {method}(): {text_of(error)}",
             index=index,
         ) from error
 

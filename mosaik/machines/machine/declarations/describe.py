@@ -31,6 +31,7 @@ from mosaik.encoding.annotations import (
     is_union,
     unaliased,
 )
+from mosaik.encoding.masking import excluded_fields, is_secret_class
 from mosaik.encoding.records import (
     FROZEN_DICTS,
     NEVER,
@@ -238,6 +239,7 @@ class _Describer:
             bases=sorted({tags[base] for base in cls.__mro__[1:] if base in tags}),
             has_room=kind is ClassKind.RECORD and _has_room(cls),
             has_extra=allows_extra(cls),
+            is_secret=cls in CONVERTERS and is_secret_class(cls),
             private=sorted(each.name for each in private_fields_of(cls)),
             equality=equality_of(cls) if kind is ClassKind.RECORD else Equality.FIELDS,
         )
@@ -252,6 +254,7 @@ class _Describer:
             retired=_retired(field.annotation),
             is_optional=mark is NotRequired or (is_listed and mark is not Required),
             is_compared=field.name not in ignored_fields(self._owner),
+            is_excluded=field.name in excluded_fields(self._owner),
         )
 
     def _members(self, cls: Any) -> Iterator[tuple[str, Member]]:

@@ -14,6 +14,7 @@ from mosaik.encoding.annotations import (
     union_members,
     variables_of,
 )
+from mosaik.encoding.masking import excluded_fields
 from mosaik.encoding.records import is_record, retired_of, uses_enum_values
 from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.wire_type import validated_class
@@ -79,6 +80,7 @@ class DeclaredIndex(NamedTuple):
         text: Spells the `definition`. The rows hold it, to say how the index was built.
         getters: Read the fields of a record.
         types: Convert each of those, and then the record's key. None leaves one as it is.
+        has_excluded: Whether one of the fields has ``exclude=True``, so that no message may quote it.
     """
 
     name: str
@@ -88,6 +90,7 @@ class DeclaredIndex(NamedTuple):
     getters: tuple[Callable[[Any], Any], ...]
     retired: int
     types: tuple[KeyType | None, ...]
+    has_excluded: bool = False
 
 
 def index_in(where: str, of: Any, default: Any) -> IndexOf | None:
@@ -132,18 +135,26 @@ def _declare(
             f"There are: {others or 'none'}"
         )
     _require_retired_with(own, source.where, retired_of(source.of))
-    has_dicts, stored_fields = False, fields
+    has_dicts, has_excluded, stored_fields = False, False, fields
     if not variables_of(source.of):  # A generic machine is checked once it has its arguments.
         key, records = _key_and_records(own, source)
         parts = [_field_type(own, records, each) for each in fields]
         _require_types(own, parts if is_unique else [*parts, key], key)
         has_dicts = _is_typed_dict(records[0])
+        has_excluded = any(excluded_fields(class_in(it)).intersection(fields) for it in records)
         stored_fields = tuple(_stored_field(own, records, each) for each in fields)
     getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
     definition = Index(stored_source, stored_fields, is_unique)
     types = entry_types(definition, source.of)
     return DeclaredIndex(
-        name, own.where, definition, text_of(definition), getters, retired_of(own.of), types
+        name,
+        own.where,
+        definition,
+        text_of(definition),
+        getters,
+        retired_of(own.of),
+        types,
+        has_excluded,
     )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
+from mosaik.encoding.masking import MASK
 from mosaik.errors import DuplicateKey
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
 from mosaik.state_machine.protocol.calls import preview
@@ -74,9 +75,10 @@ def is_same(one: Any, other: Any) -> bool:
 def duplicate_error(index: DeclaredIndex, holder: Any, entry: IndexEntry) -> DuplicateKey:
     """Return the error for an entry whose place the record with the key `holder` has taken."""
     value, key = entry
+    shown = MASK if index.has_excluded else preview(value)
     return DuplicateKey(
         f"{index.where} is unique, but {index.definition.source}[{preview(holder)}] and "
-        f"{index.definition.source}[{preview(key)}] both have {preview(value)}. Change or remove one of them",
+        f"{index.definition.source}[{preview(key)}] both have {shown}. Change or remove one of them",
         index=index.name,
         value=value,
         keys=(holder, key),

@@ -12,7 +12,7 @@ from mosaik.encoding.annotations import (
     union_members,
 )
 from mosaik.encoding.text_classes import text_classes_of
-from mosaik.encoding.wire_type import validated_class
+from mosaik.encoding.wire_type import any_of, validated_class
 from mosaik.errors import AdditionNotInForce, CodecError, ConfigError
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.listed import spell_annotation
@@ -117,6 +117,12 @@ class Returned:
     def _event_type(self) -> Type:
         """An event needs no listing if it is a text or a dict, so one of those is never converted."""
         return *self._definition.description.events, "str", Container("dict", ((ANY,), (ANY,)))
+
+    @cached_property
+    def listed_records(self) -> Any:
+        """The union of the listed events, without texts such as secrets, which any `str` would match."""
+        members = (it for each in self._definition.events for it in union_members(each))
+        return any_of([object, *(it for it in members if not text_classes_of(class_in(it)))])
 
     def _advise_listing(self, cls: Any) -> str:
         line = self._definition.line_listing("events", cls)

@@ -44,6 +44,7 @@ from msgspec.structs import replace
 
 from mosaik.consensus import View
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.masking import masked_error
 from mosaik.errors import (
     ApplyError,
     CodecError,
@@ -525,7 +526,13 @@ class Activation:
         assert proposal is not None
         self._failure = MigrationFailure.of(proposal.record.version, error), proposal
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
-        log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
+        log.error(
+            message,
+            self._port.name,
+            error,
+            self._applier.version,
+            exc_info=masked_error(error.__cause__),
+        )
         self.poll()  # The defaults of this code must still precede its first command.
 
     def _confirm(self) -> bool:

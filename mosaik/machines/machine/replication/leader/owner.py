@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit, View
+from mosaik.encoding.masking import masked_error
 from mosaik.errors import AdditionNotInForce
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import Defer, Obstacle, Propose, Upgrade
@@ -197,7 +198,7 @@ class MachineLeader:
         elif isinstance(command, TaskCommand):
             message += ", in the on_failure of a task"
         extra = activity.log_fields("command_failed", index=index)
-        log.error("%s: %s", self._port.name, message, exc_info=error, extra=extra)
+        log.error("%s: %s", self._port.name, message, exc_info=masked_error(error), extra=extra)
 
 
 def _overlap(view: View, queued: int) -> int:

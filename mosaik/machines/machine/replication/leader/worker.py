@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus
+from mosaik.encoding.masking import masked_error
 from mosaik.errors import Offline, Rejected
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose
@@ -361,7 +362,16 @@ class TaskWorker:
         extra = activity.log_fields("task_failed", task=task.name, task_id=task.id)
         template = "%s: %s in attempt %d, and %s"
         name = self._port.name
-        log.log(level, template, name, message, task.runs, sequel, exc_info=error, extra=extra)
+        log.log(
+            level,
+            template,
+            name,
+            message,
+            task.runs,
+            sequel,
+            exc_info=masked_error(error),
+            extra=extra,
+        )
 
     # -- `TaskRunner` -------------------------------------------------------------------------------
 

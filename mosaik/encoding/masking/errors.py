@@ -1,0 +1,55 @@
+"""Errors without the input that Pydantic quotes, which it has not yet turned into secrets."""
+
+from collections.abc import Iterator
+from typing import Any
+
+
+def _quotes_input(error: BaseException) -> bool:
+    return type(error).__module__.startswith("pydantic_core") and hasattr(error, "errors")
+
+
+def masked_text(error: BaseException) -> str:
+    """Return the text of an error. That of a failed validation names the fields, but not their values."""
+    if not _quotes_input(error):
+        return str(error)
+    failed: Any = error
+    return "; ".join(": ".join([*map(str, each["loc"]), each["msg"]]) for each in failed.errors())
+
+
+def masked_error(error: BaseException | None) -> BaseException | None:
+    """Return what a log shows of an error: itself, or else a copy of its chain with each `masked_text`."""
+    if error is None or not any(map(_quotes_input, _chain(error))):
+        return error
+    return _copy(error, {})
+
+
+def _links(error: BaseException) -> list[BaseException]:
+    members: Any = getattr(error, "exceptions", ()) if isinstance(error, BaseExceptionGroup) else ()
+    return [each for each in (error.__cause__, error.__context__, *members) if each is not None]
+
+
+def _chain(error: BaseException) -> Iterator[BaseException]:
+    waiting, seen = [error], set[int]()
+    while waiting:
+        if id(each := waiting.pop()) not in seen:
+            seen.add(id(each))
+            yield each
+            waiting += _links(each)
+
+
+def _copy(error: Any, copies: dict[int, Exception]) -> Exception:
+    if id(error) in copies:
+        return copies[id(error)]
+    cls = error.__class__
+    names = {"__module__": cls.__module__}
+    copied: Exception
+    if issubclass(cls, BaseExceptionGroup):
+        copied = ExceptionGroup(error.message, [_copy(it, copies) for it in error.exceptions])
+    else:
+        copied = type(cls.__name__, (Exception,), names)(masked_text(error))
+    copies[id(error)] = copied.with_traceback(error.__traceback__)
+    if error.__cause__ is not None:
+        copied.__cause__ = _copy(error.__cause__, copies)
+    elif error.__context__ is not None and not error.__suppress_context__:
+        copied.__context__ = _copy(error.__context__, copies)
+    return copied

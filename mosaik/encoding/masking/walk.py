@@ -1,0 +1,221 @@
+"""`masked`, which walks a value beside its declared type."""
+
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Iterable, Mapping, Set
+from copy import copy
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from types import NoneType
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+import msgspec
+from msgspec import UNSET
+
+from mosaik.encoding.records import fields_of, is_model, is_record
+from mosaik.encoding.wire_type import EXTRA_FIELDS
+
+MASK: Final = "**********"
+_SCALARS: Final = frozenset(
+    (NoneType, bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta)
+)
+
+
+class Masked(str):
+    """Takes the place of a secret. As keys, two of them stay apart."""
+
+    __slots__ = ()
+
+    def __hash__(self) -> int:
+        return id(self)
+
+    def get_secret_value(self) -> str:
+        """Return the mask. A model's serializer asks each secret for its value."""
+        return MASK
+
+
+class Parts(NamedTuple):
+    """The declared types within one value.
+
+    Attributes:
+        key: That of the keys of a mapping.
+        named: By the name of a field, a key or a position. None stands for an excluded field.
+        other: That of each part which is not named.
+    """
+
+    key: "Declared"
+    named: Mapping[Any, "Declared | None"]
+    other: "Declared"
+
+
+class Declared:
+    """The declared type of a place. This base class declares nothing.
+
+    Attributes:
+        has_secret: Whether the type is a secret, or a union with one.
+        has_others: Whether that union has a further member besides None.
+    """
+
+    has_secret = False
+    has_others = False
+
+    def hides(self, value: object) -> bool:
+        """Return True if a value in this place is a secret. Only a type with `has_secret` is asked.
+
+        A text in a union such as ``SecretStr | str`` may be meant as either, so it counts as a secret.
+        """
+        if self.has_others:
+            return isinstance(value, str | bytes | bytearray)
+        return value is not None and value is not UNSET
+
+    def is_secret_class(self, cls: type) -> bool:
+        """Return True if the instances of a class are secrets in any place."""
+        return False
+
+    def parts(self, value: Any) -> Parts:
+        """Return the types within a container or a record that is in this place."""
+        return Parts(self, {}, self)
+
+
+def masked(value: Any, of: Declared, *, for_model_dump: bool = False) -> Any:
+    """Return a value with a `Masked` for each secret, and without excluded fields.
+
+    The value is not changed, and shares with the result each part that hides nothing. An excluded field of
+    a dataclass becomes `UNSET`. With ``for_model_dump``, a model keeps its excluded fields, because Pydantic
+    leaves them out itself, and a computed field may read them.
+    """
+    try:
+        return _Walk(for_model_dump=for_model_dump).visit(value, of)
+    except RecursionError:
+        return Masked(MASK)  # The parts that were not reached may hold secrets.
+
+
+class _Kind(NamedTuple):
+    """How the walk copies the values of a class.
+
+    Attributes:
+        split: Returns the parts of a value, each with its name, key or position.
+        build: Takes the value, its empty copy and the masked parts, and returns the finished copy.
+        empty: Returns the copy that a part which contains the value gets. An immutable class has none.
+    """
+
+    split: Callable[[Any], Iterable[tuple[Any, Any]]]
+    build: Callable[[Any, Any, dict[Any, Any]], Any]
+    empty: Callable[[Any], Any] | None = None
+    has_keys: bool = False
+
+
+class _Walk:
+    def __init__(self, *, for_model_dump: bool) -> None:
+        self._for_model_dump = for_model_dump
+        #: By the ids of a value and its type: the value, which keeps its id in use, and its result.
+        self._results: dict[tuple[int, int], tuple[Any, Any]] = {}
+        self._entered: set[tuple[int, int]] = set()
+
+    def visit(self, value: Any, of: Declared) -> Any:
+        if of.has_secret and of.hides(value):
+            return Masked(MASK)
+        if (cls := value.__class__) in _SCALARS:
+            return value
+        if of.is_secret_class(cls):
+            return Masked(MASK)
+        if (kind := _kind_of(cls)) is None:
+            return value
+        place, results = (id(value), id(of)), self._results
+        if place in self._entered and place not in results and kind.empty is not None:
+            results[place] = value, kind.empty(value)  # The value contains itself.
+        if place not in results:
+            self._entered.add(place)
+            result = value
+            if (parts := self._masked_parts(value, of, kind)) is not None:
+                if place in results:
+                    result = kind.build(value, results[place][1], parts)
+                else:
+                    result = kind.build(value, kind.empty and kind.empty(value), parts)
+            results[place] = value, result
+        return results[place][1]
+
+    def _masked_parts(self, value: Any, of: Declared, kind: _Kind) -> dict[Any, Any] | None:
+        """Return the parts that are shown, or None if the value hides nothing."""
+        of_keys, named, other = of.parts(value)
+        shown: dict[Any, Any] = {}
+        is_changed, has_keys = False, kind.has_keys
+        for name, part in kind.split(value):
+            key, result = name, part
+            if (of_part := named.get(name, other)) is None:
+                if not (self._for_model_dump and is_model(value.__class__)):
+                    is_changed = True
+                    continue
+            elif of_part.has_secret or part.__class__ not in _SCALARS:
+                result = self.visit(part, of_part)
+            if has_keys and (of_keys.has_secret or name.__class__ not in _SCALARS):
+                key = self.visit(name, of_keys)
+            is_changed = is_changed or result is not part or key is not name
+            shown[key] = result
+        return shown if is_changed else None
+
+
+@lru_cache(maxsize=1024)
+def _kind_of(cls: Any) -> _Kind | None:
+    if issubclass(cls, Mapping):
+        return _Kind(cls.items, _build_mapping, None if cls.__hash__ else _empty_mapping, True)
+    if issubclass(cls, list | deque):
+        return _Kind(enumerate, _build_sequence, _empty_sequence)
+    if issubclass(cls, tuple | Set):
+        return _Kind(enumerate, _build_at_once)
+    if is_model(cls):
+        return _Kind(_split_model, _build_model, copy)
+    return _Kind(_split_record, _build_record, copy) if is_record(cls) else None
+
+
+def _empty_mapping(value: Any) -> Any:
+    """A mask may not fit among the keys of a sorted mapping, so most become a plain dict."""
+    return value.__class__() if value.__class__ in (OrderedDict, Counter) else {}
+
+
+def _build_mapping(value: Any, empty: Any, parts: dict[Any, Any]) -> Any:
+    if empty is None:
+        return value.__class__(parts)
+    for key, part in parts.items():
+        empty[key] = part
+    return empty
+
+
+def _empty_sequence(value: Any) -> Any:
+    return deque[Any](maxlen=value.maxlen) if issubclass(value.__class__, deque) else []
+
+
+def _build_sequence(_value: Any, empty: Any, parts: dict[Any, Any]) -> Any:
+    empty.extend(parts.values())
+    return empty
+
+
+def _build_at_once(value: Any, _empty: None, parts: dict[Any, Any]) -> Any:
+    cls = value.__class__
+    if issubclass(cls, tuple):
+        return cls._make(parts.values()) if hasattr(cls, "_make") else tuple(parts.values())
+    return frozenset(parts.values()) if cls.__hash__ else set(parts.values())
+
+
+def _split_model(model: Any) -> Iterable[tuple[Any, Any]]:
+    return {**vars(model), EXTRA_FIELDS: model.__pydantic_extra__}.items()
+
+
+def _build_model(_model: Any, copied: Any, parts: dict[Any, Any]) -> Any:
+    vars(copied).clear()
+    object.__setattr__(copied, EXTRA_FIELDS, parts.pop(EXTRA_FIELDS))
+    vars(copied).update(parts)
+    return copied
+
+
+def _split_record(record: Any) -> Iterable[tuple[Any, Any]]:
+    return [(it.name, getattr(record, it.name, UNSET)) for it in fields_of(record.__class__)]
+
+
+def _build_record(record: Any, copied: Any, parts: dict[Any, Any]) -> Any:
+    is_struct = isinstance(copied, msgspec.Struct)
+    assign = msgspec.structs.force_setattr if is_struct else object.__setattr__
+    for field in fields_of(record.__class__):
+        assign(copied, field.name, parts.get(field.name, UNSET))
+    return copied
