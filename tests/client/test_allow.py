@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import msgspec
@@ -21,8 +22,11 @@ from mosaik import (
 from mosaik.coordination import watch
 from mosaik.encoding.annotations import class_in, union_members
 from mosaik.errors import BatchRejected, ConfigError, ImportStopped, WrongKey
+from mosaik.groups.clients import admission
+from mosaik.groups.clients.connection import ClientConnection
 from mosaik.groups.clients.wire import Kind, Outcome, Request, event_request_codec
 from mosaik.groups.credential import claims_codec, encode_claims
+from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.machines import Counter, KeyValue, StateMachine
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
@@ -33,6 +37,7 @@ from tests.client.member import KEY, member
 from tests.client.test_credentials import ask, is_denial, settled
 from tests.client.test_limits import frame, raw_link
 from tests.client.test_operator import operator_of
+from tests.planting import Bug, bug, edits, skips
 
 WEB: Final = KEY.issue("web", role="write", allow=["place", "count", "whoami"])
 OFFICE: Final = KEY.issue("office", role="write")
@@ -283,11 +288,16 @@ async def test_query_that_starts_another_keeps_its_caller() -> None:
     class Nested(Shop):
         @query
         def whoami(self) -> str | None:
-            node.group._running.host.gate.query(Shop.count())
+            inner = node.group._running.host.gate.query
+            names = inner(Nested.inner_caller()), node.group._running.host.gate.caller
+            return " ".join(map(str, names))
+
+        @query
+        def inner_caller(self) -> str | None:
             return self.context.caller
 
     async with member(Nested()) as node, node.client(Nested(), key=WEB) as web:
-        assert await web.query(Nested.whoami()) == "web"
+        assert await web.query(Nested.whoami()) == "web web"
 
 
 def test_query_outside_a_group_has_no_caller_to_trust() -> None:
@@ -295,3 +305,41 @@ def test_query_outside_a_group_has_no_caller_to_trust() -> None:
         Shop().takings()
     with pytest.raises(ConfigError):
         Shop().query(Shop.takings())
+
+
+# -- planted bugs -----------------------------------------------------------------------------------
+
+_BUGS: Final = [
+    (
+        bug("names are ignored", skips(admission._require_allowed)),
+        test_every_kind_of_request_is_served_only_if_the_credential_allows_it,
+    ),
+    (
+        bug(
+            "a pack can be allowed", edits(admission._require_allowed, " and name in declared", "")
+        ),
+        test_naming_a_call_of_mosaik_itself_does_not_allow_it,
+    ),
+    (
+        bug("all may watch", edits(admission._require_allowed, "not caller.allow_watch", "False")),
+        test_limited_credential_watches_only_with_allow_watch,
+    ),
+    (
+        bug("a query has no caller", edits(ClientConnection._results, "=name)", "=None)")),
+        test_check_of_the_caller_in_a_query_refuses_other_credentials,
+    ),
+    (
+        bug("an inner query has no caller", edits(VersionGate.query, "outer or caller", "caller")),
+        test_query_that_starts_another_keeps_its_caller,
+    ),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("planted", "rule"), _BUGS, ids=[each.name for each, _ in _BUGS])
+async def test_rule_fails_with_planted_bug(
+    planted: Bug, rule: Callable[[], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    planted.plant(monkeypatch)
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        await rule()
