@@ -23,7 +23,7 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.machine_record import MachineRecord, machine_record_of
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -189,28 +189,28 @@ def _require_same_kind(
 def _require_fit(store: Store, old: LogIdentity, machine: StateMachine[Any, Any, Any]) -> None:
     """Reject a new machine that could not continue the log.
 
-    A `Machine` replays no command, so it must only fit the newest record, as it would under its old name.
+    A `Machine` replays no command, so it must only fit the newest spec, as it would under its old name.
     """
     runner = runner_of(machine)
-    record = _newest_record(store, old) if runner is not None else None
-    if runner is None or record is None or not record.is_of_machine:
+    spec = _newest_spec(store, old) if runner is not None else None
+    if runner is None or spec is None or not spec.is_of_machine:
         _require_decodable(store, old, machine)
-    elif refusals := describe_refusals(RowsCode(machine, runner).compare(record)):
+    elif refusals := describe_refusals(RowsCode(machine, runner).compare(spec)):
         raise ConfigError(
             f"cannot rebind the log: {type(machine).__name__} does not fit its schema. Check [group] "
             f"machine, or use a new group key to start a separate group. Otherwise: {refusals}"
         )
 
 
-def _newest_record(store: Store, old: LogIdentity) -> MachineRecord | None:
+def _newest_spec(store: Store, old: LogIdentity) -> MachineSpec | None:
     log = store.log(old)
     start, end = log.available()
     if log.snapshot is not None:
         start = max(start, log.snapshot.last_included.index)
     for last in range(end, start, -_CHECKED_ENTRIES):
         entries = log.get_range(max(start + 1, last - _CHECKED_ENTRIES + 1), last)
-        if records := [it for it in map(machine_record_of, entries) if it is not None]:
-            return records[-1]
+        if specs := [it for it in map(machine_spec_of, entries) if it is not None]:
+            return specs[-1]
     return log.snapshot.metadata.machine if log.snapshot is not None else None
 
 

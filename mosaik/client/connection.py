@@ -46,7 +46,7 @@ from mosaik.groups.clients.wire import (
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.old_release import IF_OLD
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
@@ -119,7 +119,7 @@ class MemberStarting(DialError):
 
 
 class Connection:
-    """The link to an authenticated member. ``status`` and ``record`` are the latest that it has sent.
+    """The link to an authenticated member. ``status`` and ``spec`` are the latest that it has sent.
 
     ``differences`` is how ``machine`` differs from the member's. The constructor raises `GroupMismatch` if
     they cannot work together.
@@ -142,7 +142,7 @@ class Connection:
         self.address: Final = address
         self.welcome: Final = welcome
         self._machine: Final = machine
-        self._adopt(welcome.record)
+        self._adopt(welcome.spec)
         self.status = welcome.status
         self._expires = expires
         self._loop = asyncio.get_running_loop()
@@ -157,13 +157,11 @@ class Connection:
         self.lanes: Lanes  # Set by `start`.
         self._pinged_at = self._loop.time()
 
-    def _adopt(self, record: MachineRecord | None) -> None:
-        self.record = record
+    def _adopt(self, spec: MachineSpec | None) -> None:
+        self.spec = spec
         self.differences = Differences()
         if self._machine is not None:
-            self.differences = compare_with_member(
-                self.address, self.welcome, record, self._machine
-            )
+            self.differences = compare_with_member(self.address, self.welcome, spec, self._machine)
 
     @property
     def is_leader(self) -> bool:
@@ -185,8 +183,8 @@ class Connection:
         def on_frame(frame: bytes | memoryview) -> None:
             replies = replies_codec.decode(frame)
             self.status = replies.status or self.status
-            if replies.record is not None:
-                self._adopt(replies.record)
+            if replies.spec is not None:
+                self._adopt(replies.spec)
             on_replies(replies)
 
         def on_link_close(code: int, reason: str, died: bool) -> None:

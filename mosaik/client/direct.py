@@ -50,7 +50,7 @@ from mosaik.groups.clients.wire import (
     requests_codec,
 )
 from mosaik.groups.results import Pending, QueryResultAt
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Index
 from mosaik.state_machine.values.result_codec import is_error
 from mosaik.transport.contract import Transport
@@ -75,12 +75,12 @@ class Unfinished(NamedTuple):
     Attributes:
         elapsed: The seconds that it took.
         reply: The member's reply, if there was one.
-        record: The record under which the member wrote it.
+        spec: The spec under which the member wrote it.
     """
 
     elapsed: float
     reply: Reply | None = None
-    record: MachineRecord | None = None
+    spec: MachineSpec | None = None
 
 
 NOT_TRIED: Final = Unfinished(0.0)
@@ -94,11 +94,11 @@ class _DirectConnection:
     ) -> None:
         self.link: Final = link
         self.main: Final = main
-        self.record: Final = own.record
+        self.spec: Final = own.spec
         self.lock: Final = unpatched(_thread, "allocate_lock")()
         self._may_have_new_literals = own.differences.may_have_new_literals
         self._outcomes = outcomes
-        outcomes.adopt(own.record)
+        outcomes.adopt(own.spec)
         self._ids = count()
         self._frames: list[bytes | memoryview] = []
         self.lanes: Final = Lanes(link, self._frames.append, time.monotonic)
@@ -120,7 +120,7 @@ class _DirectConnection:
         except (LinkClosed, ProtocolViolation, CodecError) as error:
             reraise_interruption(error)
             return None
-        if frames or replies.status or replies.record or replies.cluster != frame.cluster:
+        if frames or replies.status or replies.spec or replies.cluster != frame.cluster:
             return None
         if len(replies.items) != 1 or (reply := replies.items[0]).id != request.id:
             return None
@@ -176,7 +176,7 @@ class DirectReads:
                 result = direct.decode(read, reply)
                 if not isinstance(result, MosaikError):
                     return QueryResultAt(result, Index(reply.index)) if read.with_index else result
-            return Unfinished(time.monotonic() - started, reply, direct.record)
+            return Unfinished(time.monotonic() - started, reply, direct.spec)
         finally:
             direct.lock.release()
 
@@ -185,8 +185,8 @@ class DirectReads:
         dispatcher, connection = self._dispatcher, self._dispatcher.connection
         if connection is not None and dispatcher.has_lone_caller():
             self._on_lone_query(connection)
-        # The dispatcher can decode a reply only under the record that it has.
-        is_readable = attempt.reply and connection and connection.record == attempt.record
+        # The dispatcher can decode a reply only under the spec that it has.
+        is_readable = attempt.reply and connection and connection.spec == attempt.spec
         return dispatcher.resume(read, attempt.elapsed, attempt.reply if is_readable else None)
 
     def _on_lone_query(self, main: Connection) -> None:

@@ -15,14 +15,14 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.errors import GroupMismatch
 from mosaik.groups.clients.wire import Declared, Welcome
-from mosaik.primitives.machine_record import MachineRecord, describe_difference
+from mosaik.primitives.machine_spec import MachineSpec, describe_difference
 from mosaik.schema.calls.adapter import Adapter, Calls
 from mosaik.schema.calls.names import describe_call
 from mosaik.schema.calls.retired import recorded_trees
 from mosaik.schema.change import Verdict
 from mosaik.schema.compare import Change, Kind, compare
 from mosaik.schema.model import ANY, Role, Schema, tag_of
-from mosaik.schema.recorded import read_record, require_well_formed
+from mosaik.schema.spec import contents_of, require_well_formed
 from mosaik.schema.verdicts import judge
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.unknown import literals_digest
@@ -55,12 +55,12 @@ class Differences(NamedTuple):
 def compare_with_member(
     address: str,
     welcome: Welcome,
-    record: MachineRecord | None,
+    spec: MachineSpec | None,
     machine: StateMachine[Any, Any, Any],
 ) -> Differences:
     """Raise `GroupMismatch` unless the commands are equal or, for a `Machine`, one side extends the other.
 
-    ``record`` is the one in force.
+    ``spec`` is the one in force.
     """
     internals, version = internals_of(machine), min(welcome.version, machine.version)
     commands, queries, declared = internals.commands, internals.queries, welcome.declared
@@ -77,7 +77,7 @@ def compare_with_member(
         return Differences(may_have_new_literals=is_newer)
     require_well_formed(declared.code)
     theirs = recorded_trees(declared.code)
-    refused = _refused_calls(address, commands.tagged_like(version, theirs), declared, record)
+    refused = _refused_calls(address, commands.tagged_like(version, theirs), declared, spec)
     return Differences(
         commands.adapter(version, theirs, _among(refused, commands, version)),
         queries.adapter(version, theirs, _among(refused, queries, version)),
@@ -90,10 +90,10 @@ def _among(refused: dict[str, str], calls: Calls, version: int) -> dict[str, str
 
 
 def _refused_calls(
-    address: str, commands: Calls, declared: Declared, record: MachineRecord | None
+    address: str, commands: Calls, declared: Declared, spec: MachineSpec | None
 ) -> dict[str, str]:
     """Return what the member lacks for each call that must not be sent, or raise `GroupMismatch`."""
-    version, contents = declared.code.version, read_record(declared.code)
+    version, contents = declared.code.version, contents_of(declared.code)
     ours, theirs = commands.describe(version, commands.untagged).schema, contents.calls
     if ours == theirs:
         return {}
@@ -112,7 +112,7 @@ def _refused_calls(
     converted = {each.subject for each in reverse if each.kind is Kind.CONVERTED}
     converted -= {each.subject for each in reverse if each.kind in _MISREAD}
     changes = [each for each in changes if each.subject not in converted]
-    in_force = Schema() if record is None else read_record(record).calls.without_retired()
+    in_force = Schema() if spec is None else contents_of(spec).calls.without_retired()
     # Fields that the group has or had. If the member's code lacks one, a gap is not its default.
     known = {(tag, name) for tag, cls in in_force.classes.items() for name in cls.fields}
     known |= {(tag, it) for tag, names in contents.history.retired_fields.items() for it in names}

@@ -208,13 +208,13 @@ class BootstrapGate(msgspec.Struct, frozen=True):
     """The driver's restrictions on bootstrapping. They apply until the next `BootstrapGate`.
 
     If `closed`, an unbonded peer may be running this group, so neither propose nor accept a bootstrap. If
-    `isolated`, no bootstrap address has answered, so do not bootstrap alone. `record` is the payload of the
+    `isolated`, no bootstrap address has answered, so do not bootstrap alone. `spec` is the payload of the
     ``BOOTSTRAPPED`` entry, should this replica append it.
     """
 
     closed: bool = False
     isolated: bool = False
-    record: bytes = b""
+    spec: bytes = b""
 
 
 class RecordFence(msgspec.Struct, frozen=True):

@@ -99,7 +99,7 @@ def cluster_of(target: Target) -> _Cluster:
 
 
 def returned_of(target: Target) -> ReturnedReader:
-    """Return the reader of a `Machine`'s events, under the newest record that the target knows."""
+    """Return the reader of a `Machine`'s events, under the newest spec that the target knows."""
     if (returned := target._returned) is None:  # pyright: ignore[reportPrivateUsage]
         raise ConfigError(
             "the group has no events for watch(), which reads those of a Machine. For a "

@@ -1,7 +1,7 @@
-"""Encode a long list of records as snapshot chunks, each a MessagePack array.
+"""Encode a long list of items as snapshot chunks, each a MessagePack array.
 
 A worker thread holds the interpreter lock for the whole of one call into C. So every step handles a
-bounded number of records, and does not stall the event loop.
+bounded number of items, and does not stall the event loop.
 """
 
 import struct
@@ -15,28 +15,28 @@ from mosaik.errors import CodecError
 
 T = TypeVar("T")
 
-#: A chunk ends at this many records, or with the record that takes it to this many bytes.
-_CHUNK_RECORDS: Final = 2000
+#: A chunk ends at this many items, or with the item that takes it to this many bytes.
+_CHUNK_ITEMS: Final = 2000
 _CHUNK_BYTES: Final = 256 << 10
 #: The start of a MessagePack array with a 16-bit length.
 _ARRAY: Final = struct.Struct(">BH")
 _ARRAY_TAG: Final = 0xDC
 
 
-def drain(records: list[T]) -> Iterator[T]:
+def drain(items: list[T]) -> Iterator[T]:
     """Yield the items of a list while emptying it, so that they are freed in small steps."""
-    records.reverse()
-    while records:
-        yield records.pop()
+    items.reverse()
+    while items:
+        yield items.pop()
 
 
-def encode_records(records: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
-    """Yield the records in chunks. Records with models or `Since` need their type ``of``."""
-    append, remaining = Codec[Any](of).appender(), iter(records)
+def encode_items(items: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
+    """Yield the items in chunks. Records with models or `Since` need their type ``of``."""
+    append, remaining = Codec[Any](of).appender(), iter(items)
     while True:
         chunk, length = bytearray(_ARRAY.size), 0
-        for record in islice(remaining, _CHUNK_RECORDS):
-            append(record, chunk, -1)
+        for item in islice(remaining, _CHUNK_ITEMS):
+            append(item, chunk, -1)
             length += 1
             if len(chunk) >= _CHUNK_BYTES:
                 break
@@ -46,19 +46,19 @@ def encode_records(records: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
         yield bytes(chunk)
 
 
-def decode_records(
+def decode_items(
     chunks: Iterator[bytes], of: Any, count: int, *, strict: bool = False
 ) -> Iterator[list[Any]]:
-    """Yield ``count`` records, one list per chunk, and take only those chunks from the iterator."""
+    """Yield ``count`` items, one list per chunk, and take only those chunks from the iterator."""
     codec: Codec[list[Any]] = Codec(list[of], limit=sys.maxsize, strict=strict)
     while count > 0:
         if (chunk := next(chunks, None)) is None:
-            raise CodecError(f"the snapshot lacks {count} records")
-        records = codec.decode(chunk)
-        count -= len(records)
-        yield records
+            raise CodecError(f"the snapshot lacks {count} items")
+        items = codec.decode(chunk)
+        count -= len(items)
+        yield items
     if count:
-        raise CodecError(f"a snapshot chunk has {-count} surplus records")
+        raise CodecError(f"a snapshot chunk has {-count} surplus items")
 
 
 def require_end(chunks: Iterator[bytes]) -> None:

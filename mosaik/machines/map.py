@@ -11,7 +11,7 @@ import msgspec
 from blake3 import blake3
 
 from mosaik.encoding.canonical import may_hold_set
-from mosaik.encoding.chunks import decode_records, encode_records, require_end
+from mosaik.encoding.chunks import decode_items, encode_items, require_end
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.schema import describe_shape
@@ -295,14 +295,14 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     def snapshot(self) -> Iterable[bytes]:
         # A shallow view is enough: stored values are replaced, never modified or handed out.
-        pairs = encode_records(self._items.frozen_items(), self._pair_type)
+        pairs = encode_items(self._items.frozen_items(), self._pair_type)
         return chain([_count_codec.encode(len(self._items))], pairs)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self._items.clear()  # first, so that memory never holds both states
         remaining = iter(chunks)
         count = _count_codec.decode(next(remaining, b""))
-        for pairs in decode_records(remaining, self._pair_type, count, strict=True):
+        for pairs in decode_items(remaining, self._pair_type, count, strict=True):
             self._items.append_new(pairs)
         require_end(remaining)
         if len(self._items) != count:

@@ -59,10 +59,10 @@ class EntryKind(IntEnum):
 
     Attributes:
         BOOTSTRAPPED: Marks the end of the bootstrap: every initial voter has accepted the cluster.
-            It may hold the first `MachineRecord`.
+            It may hold the first `MachineSpec`.
         NOOP: An empty entry, such as the one that a new leader appends.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
-        VERSION: Puts a version of the state machine in force; see `MachineRecord`.
+        VERSION: Puts a version of the state machine in force; see `MachineSpec`.
         MIGRATION: A part of what a `Machine`'s `migrate` or `on_new_cluster` changed. The parts take
             effect together, at the `VERSION` entry that ends them.
     """

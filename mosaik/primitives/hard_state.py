@@ -10,7 +10,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.membership import BootstrapProposal, Configuration, Replica
 from mosaik.primitives.position import Count, Cursor
 
@@ -54,7 +54,7 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     bootstrapped: Count = 0
     first_command: Count = 0
     abandon: Count = 0
-    machine: MachineRecord = MachineRecord()
+    machine: MachineSpec = MachineSpec()
 
 
 class SnapshotRef(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""`Recorded`: all that a record of the log says about a `Machine`."""
+"""`SpecContents`: all that a spec of the log says about a `Machine`."""
 
 from mosaik.schema.history import History
 from mosaik.schema.model import Schema
@@ -19,11 +19,11 @@ class EncodedDefaults(Node, frozen=True):
     arguments: dict[str, bytes] = {}
 
 
-class Recorded(Node, frozen=True):
+class SpecContents(Node, frozen=True):
     """The schema on which the members have agreed, and what the group has added to it.
 
     Attributes:
-        schema: None if code of a later version wrote the record, because that need not mark what it adds.
+        schema: None if code of a later version wrote the spec, because that need not mark what it adds.
         revision: How often the schema has changed.
         marked: In place of a missing `schema`, the arguments that the version has by the marks of that code.
     """

@@ -2,7 +2,7 @@
 
 It is a function of the code alone. Members agree on it, the log records it, and `mosaik schema dump` writes
 it. Every key is a stored name. A `label` is the name in the code, where that is another one, and serves only
-to show it. `Recorded` adds what a group remembers of its earlier releases.
+to show it. `SpecContents` adds what a group remembers of its earlier releases.
 
 One table has the classes of attributes, arguments, results, events and rejections. Where a class occurs gives
 it its `Role`, and it may have several.

@@ -1,7 +1,7 @@
 """`Attributes`: rows as the application's attributes, as far as the log describes those.
 
-An attribute that has its default has no rows. The version's record holds those that it would have. A default
-that the record lacks is `NoValue.DEFAULT`.
+An attribute that has its default has no rows. The machine spec holds those that it would have. A default
+that the spec lacks is `NoValue.DEFAULT`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -13,8 +13,8 @@ from mosaik.machines.machine.cells import CellCodec, find_header
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
-from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.recorded import read_record
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.schema.spec import contents_of
 from mosaik.state.declared import Mask, Masks
 from mosaik.state.values import NoValue, StandIns
 
@@ -26,12 +26,12 @@ def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:
 
 
 class Attributes:
-    """Decodes and masks `rows` while one record is in force. Its methods take stored names."""
+    """Decodes and masks `rows` while one spec is in force. Its methods take stored names."""
 
-    def __init__(self, rows: Rows, record: MachineRecord) -> None:
+    def __init__(self, rows: Rows, spec: MachineSpec) -> None:
         self.rows: Final = rows
-        recorded = read_record(record)
-        self.classes: Final = StandIns(record)
+        recorded = contents_of(spec)
+        self.classes: Final = StandIns(spec)
         self.masks: Final = Masks(recorded)
         self.label: Final = self.classes.attribute_label
         self._declared = {*self.classes.schema.attributes}

@@ -16,7 +16,7 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import Digest
-from mosaik.primitives.machine_record import machine_record_of
+from mosaik.primitives.machine_spec import machine_spec_of
 from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of, no_rows_error
@@ -124,8 +124,8 @@ class StateReader:
         names = replay.attributes.names()
         with closing(read_runs(self._path, self._log)) as runs:
             for entry in chain.from_iterable(self._decrypted(runs)):
-                if entry.index > replay.moment.index and (record := machine_record_of(entry)):
-                    names |= Attributes(Rows(), record).names()
+                if entry.index > replay.moment.index and (spec := machine_spec_of(entry)):
+                    names |= Attributes(Rows(), spec).names()
         return names
 
     def _restore(self) -> Replay:

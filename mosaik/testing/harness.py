@@ -30,7 +30,7 @@ from mosaik.machines.machine.sweeps.slices import Pace
 from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, sweeps_in
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun, StartTasks
 from mosaik.machines.machine.tasks.store import TaskStore
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Applied, Cursor
 from mosaik.state_machine.protocol.calls import Returning, preview
 from mosaik.state_machine.protocol.isolation import Isolation
@@ -98,11 +98,11 @@ class MachineHarness(Generic[M_co]):
         #: The outcome of a run whose command waits for `upgrade`.
         self._outcome: Any = None
         self._load(factory)
-        self._record = self._code.successor(None, self._target(version))
+        self._spec = self._code.successor(None, self._target(version))
         if self._runner is not None:
             self._runner.start_cluster(0)
-            self._code.enforce(self._record)
-        self._put_in_force(self._code.amended(self._record))
+            self._code.enforce(self._spec)
+        self._put_in_force(self._code.amended(self._spec))
 
     def _load(self, factory: _Factory) -> None:
         if not callable(factory):
@@ -154,7 +154,7 @@ class MachineHarness(Generic[M_co]):
         if occurrences := [*store.periodic()]:
             for task in occurrences:
                 store.remove(task)
-            self._put_in_force(self._record)
+            self._put_in_force(self._spec)
 
     def _apply(self, machine: Any, payload: bytes, context: ApplyContext) -> Any:
         (result,) = machine.apply_batch([(self._decode(payload), context)])
@@ -400,18 +400,16 @@ class MachineHarness(Generic[M_co]):
         """
         target, runner = self._target(version), self._runner
         if runner is not None and count_sweeps(runner.rows):
-            records = self._record, self._next_record(target)
-            self._run_sweeps(
-                runner, lambda: awaited_sweep(runner.definition, runner.rows, *records)
-            )
-        self._put_in_force(self._next_record(target))
+            specs = self._spec, self._next_spec(target)
+            self._run_sweeps(runner, lambda: awaited_sweep(runner.definition, runner.rows, *specs))
+        self._put_in_force(self._next_spec(target))
         if runner is not None:
             self._run_sweeps(runner, lambda: _has_schema_work(runner))
 
-    def _next_record(self, version: int) -> MachineRecord:
-        if version > self.version or self._code.has_changes(self._record):
-            return self._code.successor(self._record, version)
-        return self._record
+    def _next_spec(self, version: int) -> MachineSpec:
+        if version > self.version or self._code.has_changes(self._spec):
+            return self._code.successor(self._spec, version)
+        return self._spec
 
     def _target(self, version: int | None) -> int:
         target: int = self._machine.version if version is None else version
@@ -421,22 +419,22 @@ class MachineHarness(Generic[M_co]):
             )
         return target
 
-    def _put_in_force(self, record: MachineRecord) -> None:
+    def _put_in_force(self, spec: MachineSpec) -> None:
         if (runner := self._runner) is not None:
             draft = runner.fork()
-            draft.row_check = runner.row_check(draft.rows, record)
+            draft.row_check = runner.row_check(draft.rows, spec)
             if draft.row_check is not None:
                 self._isolated(list[None], draft.row_check.start(draft.rows))
-            for part in self._isolated(runner.prepare, draft, self._context(), record, Budget()):
+            for part in self._isolated(runner.prepare, draft, self._context(), spec, Budget()):
                 runner.stage(part)
             runner.commit_staged()
-            self.version = record.version
-        while self.version < record.version:
+            self.version = spec.version
+        while self.version < spec.version:
             self.version += 1
             self._machine.migrate(self.version)
             self._twin.migrate(self.version)
-        self._record = record
-        self._code.enforce(record)
+        self._spec = spec
+        self._code.enforce(spec)
 
     def restart(self, factory: _Factory | None = None, *, rollout: bool = False) -> None:
         """Replace the machine with a new one that is restored from its snapshot.
@@ -468,22 +466,22 @@ class MachineHarness(Generic[M_co]):
         self._require_fit(new, chunks)
         self._load(factory)
         self._machine.restore(iter(chunks))
-        self._code.enforce(self._record)
-        self._put_in_force(self._code.amended(self._record))
+        self._code.enforce(self._spec)
+        self._put_in_force(self._code.amended(self._spec))
         if not rollout:
             self.upgrade(self.version)
 
     def _require_fit(self, new: StateMachine[Any, Any, Any], chunks: list[bytes]) -> None:
-        # A `StateMachine` also replays the records of the earlier versions.
+        # A `StateMachine` also replays the specs of the earlier versions.
         replayed = range(1, self.version) if self._runner is None else ()
         code = kind_of(new).code
         try:
-            for record in (*map(self._code.record, replayed), self._record):
-                if (mismatch := code.require(record, "in the log")) is not None:
+            for spec in (*map(self._code.spec, replayed), self._spec):
+                if (mismatch := code.require(spec, "in the log")) is not None:
                     raise mismatch
             if self._runner is not None:
                 new.restore(iter(chunks))
-                code.require_state(self._record)
+                code.require_state(self._spec)
         except GroupMismatch as error:
             raise ConfigError(str(error)) from None
 

@@ -29,7 +29,7 @@ from mosaik.groups.clients.connection import ClientConnection
 from mosaik.groups.clients.wire import Replies, replies_codec
 from mosaik.groups.witness import WitnessReader
 from mosaik.machines.key_value import GetRevision, KeyValueRejected, Range
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import tls
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
@@ -340,7 +340,7 @@ def test_new_schema_ends_the_direct_connection_before_a_result_is_decoded(
     node: Node, reader: AnyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     theirs, link = node.connections()[1], direct_of(reader).link
-    frame = replies_codec.encode(Replies(b"", [], record=MachineRecord(1)))
+    frame = replies_codec.encode(Replies(b"", [], spec=MachineSpec(1)))
     read(node.group, lambda _: theirs._lanes.send(frame))
     hops = record_hops(monkeypatch)
     assert reader.query(Echo.one()) == 1

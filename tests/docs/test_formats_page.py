@@ -15,7 +15,7 @@ from mosaik.groups.runtime.snapshots import contents, page_files
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows import store as rows
 from mosaik.primitives import entry, hard_state, membership, peer, run, testimony
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.storage.backends.sql_tables.schema import REVISIONS
 from mosaik.storage.backup import format as backup
 from mosaik.storage.backup.continuous.names import CONTINUOUS_FORMAT
@@ -90,7 +90,7 @@ def test_page_has_the_fields_of_each_record_in_their_order() -> None:
         membership.Configuration,
         membership.Member,
         membership.GroupSettings,
-        MachineRecord,
+        MachineSpec,
         testimony.Testimony,
         CommandEffects,
         backup.BackupHeader,

@@ -31,7 +31,7 @@ from mosaik.machines.machine.evaluation import effects, parts
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.rows import store as rows
 from mosaik.machines.machine.sweeps import backfills, slices
-from mosaik.primitives import access, entry, idempotency_key, machine_record, peer, ticket
+from mosaik.primitives import access, entry, idempotency_key, machine_spec, peer, ticket
 from mosaik.schema.calls import limit as call_limit
 from mosaik.schema.calls import tree
 from mosaik.state_machine.protocol import events, holds
@@ -116,9 +116,9 @@ VALUES: Final[Mapping[str, Sequence[float]]] = {
     ],
     "The waiting watches of one client": [client_wire.max_watches(ClientsSection().max_requests)],
     "The locks for which one client waits": [client_wire.MAX_LOCK_WAITS],
-    "The schema of a machine": [machine_record.MAX_RECORD_BYTES],
+    "The schema of a machine": [machine_spec.MAX_SPEC_BYTES],
     "The arguments, fields and items of all calls, counting each use of a class": [tree.MAX_PARTS],
-    "The `version` of a machine": [machine_record.MAX_MACHINE_VERSION],
+    "The `version` of a machine": [machine_spec.MAX_MACHINE_VERSION],
     "One write to a collection, such as a `Dict`": [entry.MAX_ENTRY_SIZE],
     "One chunk of a `StateMachine`'s snapshot": [snapshot_format.MAX_CHUNK_SIZE],
     "The log that is kept while a backup lacks it": [BackupSection().hold],

@@ -22,7 +22,7 @@ from mosaik.groups.status.problems import BACKGROUND_PROBLEMS
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine.declarations import schedule
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.peer import SecretKey
 from tests.client.member import KEY, member
 from tests.etcd.support import connect, members
@@ -104,9 +104,9 @@ async def test_report_measures_backfills_schema_versions_and_revocations() -> No
             "app", bootstrap=network.addresses, key=KEY, transport=hub.bind
         ) as operator:
             await operator.revoke("web")
-        record = machine_record_codec.encode(group._running.host.applier.machine_record)
+        spec = machine_spec_codec.encode(group._running.host.applier.machine_spec)
         names = "backfills", "schema_bytes", "machine_versions", "revoked_names"
-        assert [usage(group, name)[0] for name in names] == [1, len(record), 3, 1]
+        assert [usage(group, name)[0] for name in names] == [1, len(spec), 3, 1]
 
 
 async def test_quota_warns_before_it_is_reached() -> None:

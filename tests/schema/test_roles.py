@@ -6,7 +6,7 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.base import runner_of
-from mosaik.primitives.machine_record import MAX_RECORD_BYTES
+from mosaik.primitives.machine_spec import MAX_SPEC_BYTES
 from mosaik.schema import compare, model
 from mosaik.schema.calls import tree
 from mosaik.schema.change import Verdict
@@ -113,7 +113,7 @@ def large_release(kilobytes: int) -> Any:
 
 
 def test_machine_whose_description_is_too_large_is_refused_at_the_start() -> None:
-    with pytest.raises(ConfigError, match=rf"limit is {MAX_RECORD_BYTES}\. Declare fewer"):
+    with pytest.raises(ConfigError, match=rf"limit is {MAX_SPEC_BYTES}\. Declare fewer"):
         large_release(800).Shop()._mosaik_kind()
 
 

@@ -1,4 +1,4 @@
-"""An attribute at its default is shown with that value, which the version's record holds."""
+"""An attribute at its default is shown with that value, which the version's spec holds."""
 
 from collections import deque
 from copy import copy
@@ -11,8 +11,8 @@ from unittest.mock import Mock, patch
 from mosaik import Machine, command
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.primitives import machine_record
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives import machine_spec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.state import StateReader
 from mosaik.state.text import to_json
 from tests.groups.runtime.snapshots.harness import running
@@ -69,7 +69,7 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
 
 
 async def test_default_that_the_record_lacks_is_shown_from_its_row(tmp_path: Path) -> None:
-    earlier = kind_of(Shop()).code.record(1)
+    earlier = kind_of(Shop()).code.spec(1)
     with patch.multiple(
         RowsCode,
         successor=Mock(return_value=earlier),
@@ -83,8 +83,8 @@ def test_defaults_never_take_a_record_over_its_limit() -> None:
     code = kind_of(Shop()).code
 
     def size(limit: int) -> int:
-        with patch.object(machine_record, "MAX_RECORD_BYTES", limit):
-            return len(machine_record_codec.encode(code.successor(None, 1)))
+        with patch.object(machine_spec, "MAX_SPEC_BYTES", limit):
+            return len(machine_spec_codec.encode(code.successor(None, 1)))
 
     bare = size(0)
     assert bare < size(bare + 150) <= bare + 150

@@ -127,7 +127,7 @@ async def run_depot(directory: Path, seed: int, patch: pytest.MonkeyPatch) -> Se
 
     def record(host: MachineHost, first: int, term: int, results: Sequence[Any]) -> None:
         names = [*Depot.__annotations__, *["added"] * (host.applier.version - 1)]
-        if host.applier.machine_record.is_of_machine:
+        if host.applier.machine_spec.is_of_machine:
             seen.setdefault(first, {name: rows_of(getattr(host.machine, name)) for name in names})
         on_applied(host, first, term, results)
 

@@ -12,7 +12,7 @@ runs. `run` reads the backups three times, as streams:
    of the last entry. Whatever cannot be converted exactly is refused here, before a file exists.
 3. It converts them again, and writes each after its header.
 
-`old_formats` reads what has changed. `log` converts one log, with `record` for the record of its machine and
-`rows` for the state of a `Machine`. Such a machine's record is made by `description`, which needs its code,
+`old_formats` reads what has changed. `log` converts one log, with `spec` for the spec of its machine and
+`rows` for the state of a `Machine`. Such a machine's spec is made by `description`, which needs its code,
 and by `deleted`. `times` and `tags` convert the two kinds of value that have a new form.
 """

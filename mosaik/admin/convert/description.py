@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 mosaik 0.12 recorded the state as a `Schema`, and the arguments of calls as text that names no class. It knew
 nothing of results, events and rejections, nor of what makes two keys equal. So only the code can supply the
-new description. It must match the record in all that the record has, because no node will compare the two.
+new description. It must match the spec in all that the spec has, because no node will compare the two.
 """
 
 import re
@@ -34,7 +34,7 @@ _CONSTRAINTS: Final = re.compile(r'\{(?:[^"}]|"(?:[^"\\]|\\.)*")*\}')
 def describe_unchanged(
     definition: Definition, version: int, calls: Mapping[str, str], old: OldContents
 ) -> Schema:
-    """Return the code's description. Raise `Inconvertible` unless the old record is of the same code."""
+    """Return the code's description. Raise `Inconvertible` unless the old spec is of the same code."""
     if definition.version != version:
         raise _other_code(definition, f"it has version {definition.version} instead of {version}")
     untagged = _unrecorded_tags(definition, calls)

@@ -6,7 +6,7 @@ The entries that the snapshot covers are left out. The others keep their indices
 sealed again, so all checksums from the first changed entry on are new.
 
 A `Machine` runs no command again, because its entries hold their effects. Its snapshot must have its newest
-record, so that one schema describes all calls. Any other machine replays its commands, which stay as they
+spec, so that one schema describes all calls. Any other machine replays its commands, which stay as they
 are. It sees the new checksums, and `KeyValue` derives the ids of its leases from one of them.
 """
 
@@ -24,13 +24,13 @@ from mosaik.admin.convert.old_formats import (
     Inconvertible,
     LogPieces,
     OldLogHeader,
-    old_record_codec,
+    old_spec_codec,
     read_configuration,
     snapshot_chunks,
 )
 from mosaik.admin.convert.purges import convert_purge_step
-from mosaik.admin.convert.record import convert_record
 from mosaik.admin.convert.rows import RowConverter
+from mosaik.admin.convert.spec import convert_spec
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.snapshots.contents import LAYOUT
@@ -38,13 +38,13 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import has_key, split_effects, with_effects
 from mosaik.storage.backup.format import LogHeader, start_at_snapshot
 from mosaik.storage.snapshots.format import Encoder, Header
 
-#: Commands by which a record is known to be that of `KeyValue`, whose signature depends on its limits.
+#: Commands by which a spec is known to be that of `KeyValue`, whose signature depends on its limits.
 _LEASE_COMMANDS: Final = frozenset(("Grant", "Renew", "ForceRevoke"))
 
 #: Returns the definition of the `Machine` with a signature, or raises `Inconvertible`.
@@ -64,15 +64,15 @@ class LogConverter:
             raise Inconvertible(
                 "mosaik 0.9 wrote it. Upgrade the group through each release up to 0.12.0, and back up again"
             )
-        if old.record.is_of_machine and not old.record.contents:
+        if old.spec.is_of_machine and not old.spec.contents:
             raise _older_machine()
         self._old = old
-        self._definition = find(old.record.signature) if old.record.contents else None
+        self._definition = find(old.spec.signature) if old.spec.contents else None
         self._snapshot = old.snapshot
         self._metadata, self._last = SnapshotMetadata(), LogId()
         if old.snapshot is not None:
-            record = convert_record(old.record, self._definition)
-            self._metadata = replace(old.snapshot.metadata, machine=record)
+            spec = convert_spec(old.spec, self._definition)
+            self._metadata = replace(old.snapshot.metadata, machine=spec)
             self._last = old.snapshot.last_included
         self._rows = (
             RowConverter(self._metadata.machine, self._definition) if self._definition else None
@@ -148,10 +148,10 @@ class LogConverter:
         if entry.kind is EntryKind.MIGRATION:
             raise _upgrade_after_snapshot(entry)
         if entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION) and payload:
-            record = old_record_codec.decode(payload)
-            if record.is_of_machine or self._rows is not None:
+            spec = old_spec_codec.decode(payload)
+            if spec.is_of_machine or self._rows is not None:
                 raise _upgrade_after_snapshot(entry)
-            return machine_record_codec.encode(convert_record(record))
+            return machine_spec_codec.encode(convert_spec(spec))
         if entry.kind is not EntryKind.COMMAND:
             return payload
         effects, rest = split_effects(payload)

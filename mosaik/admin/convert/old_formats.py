@@ -15,8 +15,8 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, SnapshotRef
-from mosaik.primitives.machine_record import MachineVersion
-from mosaik.primitives.machine_record import Schema as SchemaText
+from mosaik.primitives.machine_spec import MachineVersion
+from mosaik.primitives.machine_spec import Schema as SchemaText
 from mosaik.primitives.membership import (
     DEFAULT_KEY_LIMITS,
     Configuration,
@@ -57,8 +57,8 @@ class Inconvertible(Exception):
     """A log has something without an exact counterpart. The message says what, and has the remedy."""
 
 
-class OldRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A `MachineRecord`, whose `types` held the protocol version and the contents under special keys."""
+class OldSpec(msgspec.Struct, frozen=True, array_like=True):
+    """A `MachineSpec`, whose `types` held the protocol version and the contents under special keys."""
 
     version: MachineVersion = 1
     signature: bytes = b""
@@ -73,12 +73,12 @@ class OldRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_of_machine(self) -> bool:
-        """True for the record of a `Machine`, of any release."""
+        """True for the spec of a `Machine`, of any release."""
         return bool(self.defaults) or any(key != "%protocol" for key, _ in self.types)
 
 
 class OldContents(NamedTuple):
-    """`OldRecord.contents`. The ``history`` lacks the ``deleted_arguments``, which were text.
+    """`OldSpec.contents`. The ``history`` lacks the ``deleted_arguments``, which were text.
 
     Attributes:
         call_enums: The enums that only calls and results have, by tag.
@@ -92,9 +92,9 @@ class OldContents(NamedTuple):
     revision: int
 
 
-def read_contents(record: OldRecord) -> OldContents:
-    """Return what the record of a `Machine` says besides its calls."""
-    document = msgspec.json.decode(record.contents)
+def read_contents(spec: OldSpec) -> OldContents:
+    """Return what the spec of a `Machine` says besides its calls."""
+    document = msgspec.json.decode(spec.contents)
     if (state := document.get("schema")) is None:
         raise Inconvertible(f"the upgrade of its Machine is unfinished. {NEW_SNAPSHOT}")
     history = document.get("history", {})
@@ -152,9 +152,9 @@ class _Metadata(msgspec.Struct, frozen=True, array_like=True):
     bootstrapped: int
     first_command: int
     abandon: int
-    machine: OldRecord = OldRecord()
+    machine: OldSpec = OldSpec()
 
-    def without_record(self) -> SnapshotMetadata:
+    def without_spec(self) -> SnapshotMetadata:
         configs = tuple((index, each.converted()) for index, each in self.configs)
         indices = self.bootstrapped, self.first_command, self.abandon
         return SnapshotMetadata(self.cluster_id, self.time_ms, configs, *indices)
@@ -185,12 +185,12 @@ class _LogHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OldLogHeader(LogHeader, frozen=True):
-    """The header of an old log. Its snapshot's metadata lacks the `record`, which may be inconvertible."""
+    """The header of an old log. Its snapshot's metadata lacks the `spec`, which may be inconvertible."""
 
-    record: OldRecord = OldRecord()
+    spec: OldSpec = OldSpec()
 
 
-old_record_codec: Final[Codec[OldRecord]] = PlainCodec(OldRecord)
+old_spec_codec: Final[Codec[OldSpec]] = PlainCodec(OldSpec)
 _configuration_codec: Final[Codec[_Configuration]] = PlainCodec(_Configuration)
 _snapshot_header_codec: Final[Codec[_SnapshotHeader]] = PlainCodec(_SnapshotHeader)
 _log_header_codec: Final[Codec[_LogHeader]] = PlainCodec(_LogHeader, limit=64 << 20)
@@ -206,7 +206,7 @@ class _SnapshotDecoder(Decoder):
 
     def decode_header(self, payload: bytes) -> Header:
         old = _snapshot_header_codec.decode(payload)
-        return Header(old.group, old.last_included, old.metadata.without_record())
+        return Header(old.group, old.last_included, old.metadata.without_spec())
 
 
 class _Reader(BackupReader):
@@ -221,9 +221,9 @@ class _Reader(BackupReader):
         header = OldLogHeader(old.identity, hard_state, *bounds, key_floor=old.key_floor)
         if (ref := old.snapshot) is None:
             return header
-        metadata = ref.metadata.without_record()
+        metadata = ref.metadata.without_spec()
         snapshot = SnapshotRef(ref.last_included, ref.name, ref.size, ref.digest, metadata)
-        return replace(header, snapshot=snapshot, record=ref.metadata.machine)
+        return replace(header, snapshot=snapshot, spec=ref.metadata.machine)
 
     def other_format_error(self, name: str, version: int) -> StorageMismatch:
         return StorageMismatch(

@@ -30,9 +30,9 @@ from mosaik.machines.machine.declarations.schedule import MAX_TIMER_COMMAND, TIM
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.machine.rows.store import DEFINE, DELETE, PUT
 from mosaik.machines.machine.sweeps.store import SWEEPS, Sweep
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 from mosaik.state_machine.protocol.events import EventHistory
 
 _TIMER_BYTES: Final = "@timer_bytes"
@@ -72,12 +72,12 @@ _decode_columns: Final = msgspec.msgpack.Decoder(tuple[list[Raw], list[Raw], lis
 
 
 class RowConverter:
-    """The conversion of one log's rows under one record. Pass the snapshot, and then all effects in order."""
+    """The conversion of one log's rows under one spec. Pass the snapshot, and then all effects in order."""
 
-    def __init__(self, record: MachineRecord, definition: Definition | None = None) -> None:
+    def __init__(self, spec: MachineSpec, definition: Definition | None = None) -> None:
         self._definition = definition
-        self._times = Times(recorded_calls(record))
-        self._contents = read_record(record)
+        self._times = Times(recorded_calls(spec))
+        self._contents = contents_of(spec)
         #: The bytes that each timer has lost, by its place, and their sum.
         self._saved: dict[bytes, int] = {}
         self._saved_bytes = 0

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from mosaik.admin.convert.old_formats import Inconvertible, OldContents
 from mosaik.encoding.canonical import split_encoded
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.schema.contents import Recorded
+from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import Schema
 from mosaik.schema.renames import renamed_history, renamed_keys, renamed_schema
 from mosaik.state_machine.values.classes import decode_header
@@ -40,7 +40,7 @@ class _Rejection(msgspec.Struct, omit_defaults=True):
 
 
 def with_new_tags(contents: OldContents) -> OldContents:
-    """Rename the classes in a record. Rows keep their tags, which the record then has as former ones."""
+    """Rename the classes in a spec. Rows keep their tags, which the spec then has as former ones."""
     schema, history = contents.state, contents.history
     tags = {*schema.classes, *history.removed_classes, *history.removed_members}
     renames = {tag: new for tag in tags if (new := _OLD_MODULE.sub("mosaik.", tag)) != tag}
@@ -56,7 +56,7 @@ def with_new_tags(contents: OldContents) -> OldContents:
 
 
 def convert_result(result: bytes, definition: Definition | None = None) -> bytes:
-    """Convert a cached result, whose classes no record need have. A `Machine` has a ``definition``."""
+    """Convert a cached result, whose classes no spec need have. A `Machine` has a ``definition``."""
     if not result or result.startswith(_TYPED):
         return result
     is_rejection, tokens = split_encoded(result)
@@ -88,7 +88,7 @@ def _convert_token(token: Raw) -> object:
     return items[0], encode(replace(header, module=_OLD_MODULE.sub("mosaik.", header.module)))
 
 
-def require_tagged(encoded_header: bytes, contents: Recorded) -> None:
+def require_tagged(encoded_header: bytes, contents: SpecContents) -> None:
     """Refuse rows in which mosaik 0.11 has named a generic model by its class, although it has a tag."""
     name, bracket, _ = decode_header(encoded_header).name.partition("[")
     classes = (contents.schema or Schema()).classes

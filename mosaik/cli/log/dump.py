@@ -30,13 +30,13 @@ from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.machine_record import MachineRecord, machine_record_of
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.calls.pack import PACK_NAME
-from mosaik.schema.record_changes import describe_record_changes
-from mosaik.schema.recorded import read_record, require_well_formed, revision_of
+from mosaik.schema.spec import contents_of, require_well_formed, revision_of
+from mosaik.schema.spec_changes import describe_spec_changes
 from mosaik.state.attributes import Attributes
 from mosaik.state.changes import RowChange, touched_by
 from mosaik.state.declared import Masks
@@ -89,13 +89,13 @@ def dump(
             prefix = f"{short(group_id)}  " if len(logs) > 1 else ""
             log = logs[group_id]()
             rows = ChangedRows(log)
-            records = _Records()
+            specs = _Specs()
             for item in log.read(first, last):
                 is_empty = False
                 if isinstance(item, Finding):
                     intact = False
                 changes = rows.of(item) if isinstance(item, Entry) else None
-                recorded = records.describe(item)
+                recorded = specs.describe(item)
                 if as_json:
                     fields = {"group": group_id.hex(), **entry_fields(item, rows.recorded)}
                     if changes is not None:
@@ -116,22 +116,22 @@ def dump(
         raise click.exceptions.Exit(1)
 
 
-class _Records:
-    """Follows the machine's records among the entries that are printed."""
+class _Specs:
+    """Follows the machine's specs among the entries that are printed."""
 
     def __init__(self) -> None:
-        self._last = MachineRecord()
+        self._last = MachineSpec()
 
     def describe(self, item: Item) -> str:
-        """Say what an entry changes in the last record, or return ""."""
+        """Say what an entry changes in the last spec, or return ""."""
         if not isinstance(item, Entry):
-            self._last = MachineRecord()  # A record may be among the missing entries.
+            self._last = MachineSpec()  # A spec may be among the missing entries.
         elif item.kind is not EntryKind.COMMAND:
             with suppress(CodecError):
-                if (record := machine_record_of(item)) is not None:
-                    require_well_formed(record)
-                    previous, self._last = self._last, record
-                    return describe_record_changes(previous, record)
+                if (spec := machine_spec_of(item)) is not None:
+                    require_well_formed(spec)
+                    previous, self._last = self._last, spec
+                    return describe_spec_changes(previous, spec)
         return ""
 
 
@@ -162,11 +162,11 @@ def entry_fields(item: Item, known: Attributes = UNRECORDED) -> dict[str, Any]:
         "size": len(item.payload),
     }
     try:
-        if (record := machine_record_of(item)) is not None:
-            require_well_formed(record)
-            described = msgspec.to_builtins(read_record(record).calls)
-            schema = described if record.is_of_machine else dict(record.schema)
-            return {**fields, "payload": {"version": record.version, "schema": schema}}
+        if (spec := machine_spec_of(item)) is not None:
+            require_well_formed(spec)
+            described = msgspec.to_builtins(contents_of(spec).calls)
+            schema = described if spec.is_of_machine else dict(spec.schema)
+            return {**fields, "payload": {"version": spec.version, "schema": schema}}
         if item.kind is EntryKind.MIGRATION:
             # Its rows may hold secrets. The entry that completes it shows them decoded.
             return fields
@@ -215,9 +215,9 @@ def format_payload(entry: Entry[Any], limit: int, known: Attributes = UNRECORDED
     try:
         if entry.kind is EntryKind.CONFIG:
             text = _format_members(payload)
-        elif (record := machine_record_of(entry)) is not None:
-            text = f"machine version {record.version}"
-            if revision := revision_of(record):
+        elif (spec := machine_spec_of(entry)) is not None:
+            text = f"machine version {spec.version}"
+            if revision := revision_of(spec):
                 text += f", schema revision {revision}"
         elif entry.kind is EntryKind.MIGRATION:
             text = f"{len(payload):,} bytes of changes"

@@ -18,7 +18,7 @@ from mosaik.errors import CodecError, ConfigError, CorruptEntry, MosaikError
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.machine_record import MachineRecord, machine_record_of
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.session_header import split_effects
 from mosaik.state.attributes import Attributes
 from mosaik.state.changes import RowChange, apply_and_compare
@@ -36,8 +36,8 @@ from mosaik.storage.store.maintenance import inspect_log, list_groups
 from mosaik.storage.store.verify import Finding
 
 Item = Entry[Any] | Finding | PrunedRange
-#: Without a version's record, a member of an enum is read as a record with one field.
-UNRECORDED: Final = Attributes(Rows(), MachineRecord())
+#: Without a machine spec, a member of an enum is read as a record with one field.
+UNRECORDED: Final = Attributes(Rows(), MachineSpec())
 
 
 class DumpedLog(NamedTuple):
@@ -152,6 +152,6 @@ def _is_of_machine(entry: Entry[Any]) -> bool:
         if entry.kind is EntryKind.COMMAND:
             return split_effects(entry.payload)[0] is not None
         if entry.kind is EntryKind.VERSION:
-            record = machine_record_of(entry)
-            return record is not None and record.is_of_machine
+            spec = machine_spec_of(entry)
+            return spec is not None and spec.is_of_machine
     return entry.kind is EntryKind.MIGRATION

@@ -23,10 +23,10 @@ from mosaik.client.operator import Operator, fetch_misfit, fetch_schema
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.recorded import with_defaults
+from mosaik.schema.spec import with_defaults
 from mosaik.state_machine.protocol.factory import create_machine
 
 #: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
@@ -115,15 +115,15 @@ async def fetch_changes(operator: Operator, kind: MachineKind) -> list[SchemaCha
     """Return the changes of a machine from what the operator's group has recorded."""
     recorded = await fetch_schema(operator, ())
     # Looking for timers and tasks reads all of them, so ask for that only if it matters.
-    if removed := removed_commands(kind, recorded.record):
+    if removed := removed_commands(kind, recorded.spec):
         recorded = await fetch_schema(operator, removed)
     changes = compare_with_group(kind, recorded)
     verdicts, declaration = {each.verdict for each in changes}, kind.code.declaration
     if declaration is None or Verdict.NARROWING not in verdicts or Verdict.NEEDS_MARK in verdicts:
         return changes
-    encoded = machine_record_codec.encode(with_defaults(declaration, EncodedDefaults()))
+    encoded = machine_spec_codec.encode(with_defaults(declaration, EncodedDefaults()))
     misfit = await fetch_misfit(operator, encoded)
-    return [*changes, judge_rows(misfit, migrates=kind.code.version > recorded.record.version)]
+    return [*changes, judge_rows(misfit, migrates=kind.code.version > recorded.spec.version)]
 
 
 def _format_change(change: SchemaChange) -> str:

@@ -1,4 +1,4 @@
-"""The changes that ``mosaik schema check`` lists. Every verdict on a record is the node's own."""
+"""The changes that ``mosaik schema check`` lists. Every verdict on a spec is the node's own."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -13,7 +13,7 @@ from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
-from mosaik.primitives.machine_record import MachineRecord, Schema
+from mosaik.primitives.machine_spec import MachineSpec, Schema
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals, needs_mark
@@ -29,11 +29,11 @@ _SCOPES: Final = {
 
 def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]:
     """Return the changes of a machine since the code from which a file was dumped."""
-    record = file.record()
-    if other := _other_machine(kind, record, f"{file.machine} in the file"):
+    spec = file.spec()
+    if other := _other_machine(kind, spec, f"{file.machine} in the file"):
         return [other]
     earlier = [tuple(sorted(each.items())) for each in file.earlier_commands]
-    changes = _compare(kind, record, earlier)
+    changes = _compare(kind, spec, earlier)
     if not describe_refusals(changes):  # Otherwise a default may differ only because its type does.
         changes += _edited_defaults(file, describe_machine(kind))
     return _by_verdict(changes)
@@ -41,14 +41,14 @@ def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]
 
 def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[SchemaChange]:
     """Return the changes of a machine from what a running group has recorded."""
-    if other := _other_machine(kind, recorded.record, f"the group's {recorded.machine}"):
+    if other := _other_machine(kind, recorded.spec, f"the group's {recorded.machine}"):
         return [other]
-    changes = _compare(kind, recorded.record, recorded.earlier)
+    changes = _compare(kind, recorded.spec, recorded.earlier)
     refusals: dict[str, SchemaChange] = {}
-    if (runner := runner_of(kind.machine)) and recorded.record.version <= kind.code.version:
-        schema = runner.definition.row_schema(recorded.record)
-        changes += contradicted_defaults(runner.definition, recorded.record, recorded.stored)
-        if lost := describe_lost_mark(runner.definition, recorded.record, recorded.stored):
+    if (runner := runner_of(kind.machine)) and recorded.spec.version <= kind.code.version:
+        schema = runner.definition.row_schema(recorded.spec)
+        changes += contradicted_defaults(runner.definition, recorded.spec, recorded.stored)
+        if lost := describe_lost_mark(runner.definition, recorded.spec, recorded.stored):
             changes.append(needs_mark(lost, ""))
         refusals.update(
             _refuse_undeclared(f"{type(kind.machine).__name__}.", schema, recorded.stored)
@@ -96,17 +96,17 @@ def _refuse_removal(removal: str, name: str, holder: str) -> SchemaChange:
     )
 
 
-def removed_commands(kind: MachineKind, record: MachineRecord) -> list[str]:
+def removed_commands(kind: MachineKind, spec: MachineSpec) -> list[str]:
     """Name the recorded commands and tasks that a `Machine` does not declare, not even as retired."""
-    if (runner := runner_of(kind.machine)) is None or not kind.code.describes(record):
+    if (runner := runner_of(kind.machine)) is None or not kind.code.describes(spec):
         return []
     declared = {each.method.name for each in runner.definition.commands.values()}
     declared |= {each.name for each in runner.definition.tasks.values()}
-    return sorted(recorded_calls(record).calls.keys() - declared)
+    return sorted(recorded_calls(spec).calls.keys() - declared)
 
 
-def _other_machine(kind: MachineKind, record: MachineRecord, other: str) -> SchemaChange | None:
-    if record.signature == bytes(kind.machine.signature()):
+def _other_machine(kind: MachineKind, spec: MachineSpec, other: str) -> SchemaChange | None:
+    if spec.signature == bytes(kind.machine.signature()):
         return None
     return needs_mark(
         f"{type(kind.machine).__name__} has another name= or signature than {other}, so it would "
@@ -115,14 +115,12 @@ def _other_machine(kind: MachineKind, record: MachineRecord, other: str) -> Sche
     )
 
 
-def _compare(
-    kind: MachineKind, record: MachineRecord, earlier: Sequence[Schema]
-) -> list[SchemaChange]:
+def _compare(kind: MachineKind, spec: MachineSpec, earlier: Sequence[Schema]) -> list[SchemaChange]:
     for version, schema in enumerate(earlier, 1):
-        changes = kind.code.compare(MachineRecord(version, record.signature, schema))
+        changes = kind.code.compare(MachineSpec(version, spec.signature, schema))
         if refused := [each for each in changes if each.verdict is Verdict.NEEDS_MARK]:
             return refused
-    return kind.code.compare(record)
+    return kind.code.compare(spec)
 
 
 def _edited_defaults(file: SchemaFile, own: SchemaFile) -> list[SchemaChange]:

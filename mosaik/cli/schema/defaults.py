@@ -16,11 +16,11 @@ from mosaik.errors import MosaikError
 from mosaik.machines.machine.declarations.definition import Definition, Handler
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.names import TASK_PREFIX
-from mosaik.schema.contents import Recorded
+from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import Class, ClassKind, Member, Schema, class_tag
-from mosaik.schema.recorded import with_contents
+from mosaik.schema.spec import with_contents
 from mosaik.state.text import to_json
 from mosaik.state.values import StandIns
 from mosaik.state_machine.values.classes import Classes
@@ -35,10 +35,10 @@ _COMPUTED: Final = re.compile(
 )
 
 
-def describe_defaults(definition: Definition, record: MachineRecord) -> dict[str, dict[str, Any]]:
+def describe_defaults(definition: Definition, spec: MachineSpec) -> dict[str, dict[str, Any]]:
     """Return the defaults of the attributes, their fields and the arguments, each by its name."""
     state = definition.state
-    schema = definition.row_schema(record)
+    schema = definition.row_schema(spec)
     attributes = {
         each.label or name: _describe(state.classes_for(None), state.attributes[name].default)
         for name, each in schema.stored.attributes.items()
@@ -52,10 +52,8 @@ def describe_defaults(definition: Definition, record: MachineRecord) -> dict[str
     groups = {
         ATTRIBUTES: attributes,
         FIELDS: fields,
-        ARGUMENTS: dict(_describe_arguments(methods, record.version)),
-        TASK_ARGUMENTS: dict(
-            _describe_arguments(definition.task_handlers.values(), record.version)
-        ),
+        ARGUMENTS: dict(_describe_arguments(methods, spec.version)),
+        TASK_ARGUMENTS: dict(_describe_arguments(definition.task_handlers.values(), spec.version)),
     }
     return {name: dict(sorted(each.items())) for name, each in groups.items() if each}
 
@@ -101,4 +99,4 @@ def _stand_ins(classes: Classes) -> StandIns:
         )
         for cls in enums
     }
-    return StandIns(with_contents(MachineRecord(), Recorded(Schema(classes=described))))
+    return StandIns(with_contents(MachineSpec(), SpecContents(Schema(classes=described))))

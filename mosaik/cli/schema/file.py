@@ -1,6 +1,6 @@
 """The file that ``mosaik schema dump`` writes.
 
-It has the structure of a `MachineRecord`, so a node and the check compare the same. Defaults are free to
+It has the structure of a `MachineSpec`, so a node and the check compare the same. Defaults are free to
 change, and the file shows them only as text.
 """
 
@@ -14,10 +14,10 @@ from mosaik.cli.schema.defaults import describe_defaults
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
-from mosaik.primitives.machine_record import MachineRecord, MachineVersion
-from mosaik.schema.contents import Recorded
+from mosaik.primitives.machine_spec import MachineSpec, MachineVersion
+from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import Container, Schema, tag_of
-from mosaik.schema.recorded import require_well_formed, with_contents
+from mosaik.schema.spec import require_well_formed, with_contents
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 
 FORMAT: Final = 2
@@ -62,23 +62,23 @@ class SchemaFile(
     schema: Schema | None = None
     defaults: dict[str, dict[str, Any]] = {}
 
-    def record(self) -> MachineRecord:
-        """Return the record that a group of this code would have, without the values of its defaults."""
+    def spec(self) -> MachineSpec:
+        """Return the spec that a group of this code would have, without the values of its defaults."""
         commands = tuple(sorted(self.commands.items()))
-        record = MachineRecord(self.version, bytes.fromhex(self.signature), commands)
-        return record if self.schema is None else with_contents(record, Recorded(self.schema))
+        spec = MachineSpec(self.version, bytes.fromhex(self.signature), commands)
+        return spec if self.schema is None else with_contents(spec, SpecContents(self.schema))
 
 
 def describe_machine(kind: MachineKind) -> SchemaFile:
     """Return the contents of the file for a machine."""
     code, runner = kind.code, runner_of(kind.machine)
-    record = code.declaration or code.record(code.version)
+    spec = code.declaration or code.spec(code.version)
     described = SchemaFile(
         mosaik_schema=FORMAT,
         machine=type(kind.machine).__name__,
-        signature=record.signature.hex(),
-        version=record.version,
-        commands=dict(record.schema),
+        signature=spec.signature.hex(),
+        version=spec.version,
+        commands=dict(spec.schema),
     )
     if runner is None:
         earlier = [dict(each) for each in code.schemas[:-1]]
@@ -86,7 +86,7 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
     return msgspec.structs.replace(
         described,
         schema=runner.definition.description,
-        defaults=describe_defaults(runner.definition, record),
+        defaults=describe_defaults(runner.definition, spec),
     )
 
 
@@ -129,7 +129,7 @@ def read_file(path: Path) -> SchemaFile:
                 f"the release that wrote it. {_REMEDY}"
             )
         described = msgspec.convert(parsed, SchemaFile)
-        require_well_formed(described.record())
+        require_well_formed(described.spec())
         if described.schema is not None:
             _require_known_types(described.schema)
     except ConfigError:

@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 import msgspec
 
 from mosaik._util.loops import start_in_thread
-from mosaik.encoding.chunks import decode_records, encode_records, require_end
+from mosaik.encoding.chunks import decode_items, encode_items, require_end
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest
@@ -125,7 +125,7 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
 
     def snapshot(self) -> Iterator[bytes]:
         contents = self._contents
-        chunks = encode_records(contents.frozen_rows())
+        chunks = encode_items(contents.frozen_rows())
         header = (contents.version, contents.origin, contents.arrivals, len(contents))
         yield _header_codec.encode(header)
         yield from chunks
@@ -137,7 +137,7 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
         contents, remaining = self._create(), iter(chunks)
         header = _header_codec.decode(next(remaining, b""))
         contents.version, contents.origin, contents.arrivals, count = header
-        for rows in decode_records(remaining, contents.row_type, count):
+        for rows in decode_items(remaining, contents.row_type, count):
             contents.load(rows)
         require_end(remaining)
         if len(contents) != count:

@@ -381,7 +381,7 @@ def decide(core: Core) -> None:
         return
     since = max(core.bootstrap.accepted_at, core.leader.elected_at)
     if _have_all_accepted(core, proposal):
-        core.append(EntryKind.BOOTSTRAPPED, [core.bootstrap.gate.record])
+        core.append(EntryKind.BOOTSTRAPPED, [core.bootstrap.gate.spec])
     elif core.now >= since + core.parameters.bootstrap_timeout:
         core.append(EntryKind.ABANDON, [NO_SUCCESSOR])
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from mosaik.errors import CodecError, InternalError
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, SnapshotMetadata
-from mosaik.primitives.machine_record import machine_record_of
+from mosaik.primitives.machine_spec import machine_spec_of
 from mosaik.primitives.membership import Configuration, configuration_codec
 
 
@@ -149,9 +149,9 @@ def advance_metadata(metadata: SnapshotMetadata, entry: Entry[Any]) -> SnapshotM
         return replace(metadata, first_command=entry.index)
     if entry.kind is EntryKind.CONFIG:
         return replace(metadata, configs=(*metadata.configs[-1:], (entry.index, _decode(entry))))
-    record = machine_record_of(entry)
-    if record is not None and record.version >= metadata.machine.version:
-        metadata = replace(metadata, machine=record)
+    spec = machine_spec_of(entry)
+    if spec is not None and spec.version >= metadata.machine.version:
+        metadata = replace(metadata, machine=spec)
     if entry.kind is EntryKind.BOOTSTRAPPED:
         return replace(metadata, bootstrapped=entry.index)
     if entry.kind is EntryKind.ABANDON:

@@ -25,7 +25,7 @@ from mosaik.groups.bonds.wire import (
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
@@ -63,7 +63,7 @@ class Bond(interface.Bond):
         self.protocol_version = protocol_version
         self.machine = machine
         #: The schema of the peer's `Machine`. It is None until that has arrived, and if the peer states none.
-        self.declaration: MachineRecord | None = None
+        self.declaration: MachineSpec | None = None
         #: Why an upgrade has failed, as this node has last told the peer, and as the peer has told it.
         self.announced_failure = ""
         self.peer_failure = ""

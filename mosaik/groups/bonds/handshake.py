@@ -37,7 +37,7 @@ from mosaik.groups.bonds.wire import (
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.key import GroupKey, KeyRing
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_record import Schema
+from mosaik.primitives.machine_spec import Schema
 from mosaik.primitives.old_release import OLD_BOND_VERSION, OLD_PEER
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link

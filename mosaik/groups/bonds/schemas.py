@@ -31,13 +31,13 @@ from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Declaration, MachineInfo
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_record import (
-    MachineRecord,
+from mosaik.primitives.machine_spec import (
+    MachineSpec,
     Schema,
     describe_difference,
-    machine_record_codec,
+    machine_spec_codec,
 )
-from mosaik.schema.recorded import require_well_formed
+from mosaik.schema.spec import require_well_formed
 
 _DIGEST_SIZE: Final = 8
 _MAX_MISMATCHES: Final = 256
@@ -63,10 +63,10 @@ class SchemaCheck:
         status: Callable[[], tuple[bytes, int]],
         *,
         auto_upgrade: bool,
-        declaration: MachineRecord | None = None,
+        declaration: MachineSpec | None = None,
     ) -> None:
         self._declaration = declaration
-        self._encoded = b"" if declaration is None else machine_record_codec.encode(declaration)
+        self._encoded = b"" if declaration is None else machine_spec_codec.encode(declaration)
         self._declared = self._encoded and bytes(Digest.hash(self._encoded))
         self._schemas = schemas
         self._digests = tuple(
@@ -100,7 +100,7 @@ class SchemaCheck:
 
     def on_declaration(self, bond: Bond, message: Declaration) -> None:
         """Keep a peer's declaration, or raise `CodecError` if it is malformed."""
-        declaration = machine_record_codec.decode(message.record)
+        declaration = machine_spec_codec.decode(message.spec)
         require_well_formed(declaration)
         bond.declaration = declaration
 
@@ -116,7 +116,7 @@ class SchemaCheck:
     def schema(self, version: int) -> Schema:
         return self._schemas[version - 1]
 
-    def record(
+    def spec(
         self, peer: PeerId, theirs: MachineInfo, version: int, schema: Schema
     ) -> GroupMismatch:
         """Remember that a peer has another schema for ``version``, and return the error."""

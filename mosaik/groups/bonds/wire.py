@@ -10,9 +10,9 @@ from mosaik.consensus import Envelope
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.groups.bonds.versions import VersionRange
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.primitives.machine_record import (
+from mosaik.primitives.machine_spec import (
     MAX_MACHINE_VERSION,
-    MAX_RECORD_BYTES,
+    MAX_SPEC_BYTES,
     MachineVersion,
     Schema,
 )
@@ -315,12 +315,12 @@ class CodeFit(_Message, frozen=True, tag=34):
 
 
 class Declaration(_Message, frozen=True, tag=32):
-    """The schema of the sender's code, as the encoded `MachineRecord` with which it would start a group.
+    """The schema of the sender's code, as the encoded `MachineSpec` with which it would start a group.
 
     It is the first message to a peer whose `MachineInfo.declared` is another digest.
     """
 
-    record: Annotated[bytes, Meta(max_length=MAX_RECORD_BYTES)]
+    spec: Annotated[bytes, Meta(max_length=MAX_SPEC_BYTES)]
 
 
 class SnapshotPoint(_Message, frozen=True, tag=20):

@@ -11,7 +11,7 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.groups.encoded_result import EncodedAnswer, EncodedResult
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
@@ -45,17 +45,17 @@ class OutcomeCodec:
         self._result_type = internals.result_type
         self._returned_under = internals.returned
         self._plain = None if internals.returned else result_codec_of(machine, across_versions=True)
-        self._record: MachineRecord | None = None
+        self._spec: MachineSpec | None = None
         self._adopted: ReturnedReader | None = None
 
-    def adopt(self, record: MachineRecord | None) -> None:
-        """In a client, read results and events under the record that a member has sent."""
-        if self._returned_under is not None and record is not None and record != self._record:
-            self._record, self._adopted = record, self._returned_under(record)
+    def adopt(self, spec: MachineSpec | None) -> None:
+        """In a client, read results and events under the spec that a member has sent."""
+        if self._returned_under is not None and spec is not None and spec != self._spec:
+            self._spec, self._adopted = spec, self._returned_under(spec)
 
     @property
     def returned(self) -> ReturnedReader | None:
-        """The reader of a `Machine` under the adopted record, or else under that of its own replica."""
+        """The reader of a `Machine` under the adopted spec, or else under that of its own replica."""
         return self._adopted or (self._returned_under and self._returned_under(None))
 
     @property

@@ -80,7 +80,7 @@ from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
 from mosaik.groups.runtime.machine.row_storage import RowStorage
-from mosaik.groups.runtime.machine.versions.code import require_stored_record
+from mosaik.groups.runtime.machine.versions.code import require_stored_spec
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.purge.member import PlannedReopen, Purger
 from mosaik.groups.runtime.requests.owner import Requests
@@ -372,7 +372,7 @@ class RunningGroup:
         try:
             if not self._served:
                 self._sole_store = opened.describe().url if _is_sole(opened) else ""
-                await require_stored_record(self.host.applier.code, opened)
+                await require_stored_spec(self.host.applier.code, opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
                 if opened.store.is_remote and (data_dir := self.node.data_dir) is not None:

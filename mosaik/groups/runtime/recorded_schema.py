@@ -9,8 +9,8 @@ from mosaik.errors import GroupError
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.versions.fitness import run_slice
 from mosaik.groups.runtime.timers import catch_up
-from mosaik.primitives.machine_record import MachineRecord, Schema, machine_record_codec
-from mosaik.schema.recorded import require_well_formed
+from mosaik.primitives.machine_spec import MachineSpec, Schema, machine_spec_codec
+from mosaik.schema.spec import require_well_formed
 
 
 class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
@@ -24,19 +24,19 @@ class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     machine: str
-    record: MachineRecord
+    spec: MachineSpec
     earlier: tuple[Schema, ...] = ()
     holders: dict[str, str] = {}
     stored: list[str] = []
 
 
 async def find_misfit(running: RunningGroup, declaration: bytes) -> str:
-    """Name a row that other code cannot read, or return "". ``declaration`` is its encoded record."""
-    code = machine_record_codec.decode(declaration)
+    """Name a row that other code cannot read, or return "". ``declaration`` is its encoded spec."""
+    code = machine_spec_codec.decode(declaration)
     require_well_formed(code)
     await catch_up(running)
     applier = running.host.applier
-    if (search := applier.code.search_rows(applier.machine_record, code)) is None:
+    if (search := applier.code.search_rows(applier.machine_spec, code)) is None:
         return ""
     steps = search.steps()
     while not applier.isolation.run(run_slice, steps):
@@ -47,18 +47,18 @@ async def find_misfit(running: RunningGroup, declaration: bytes) -> str:
 
 
 async def read_schema(running: RunningGroup, commands: Collection[str]) -> RecordedSchema:
-    """Return the record in force, as a strong query would, and what holds ``commands``."""
+    """Return the spec in force, as a strong query would, and what holds ``commands``."""
     host = running.host
     await catch_up(running)
-    code, record = host.applier.code, host.applier.machine_record
-    if record.signature != bytes(running.machine.signature()):
+    code, spec = host.applier.code, host.applier.machine_spec
+    if spec.signature != bytes(running.machine.signature()):
         raise GroupError(
             "the group has not recorded the schema of its machine yet; start all its members"
         )
     return RecordedSchema(
         machine=type(running.machine).__name__,
-        record=record,
-        earlier=tuple(code.schemas[: record.version - 1]) if code.declaration is None else (),
+        spec=spec,
+        earlier=tuple(code.schemas[: spec.version - 1]) if code.declaration is None else (),
         stored=code.stored_names(),
         holders=await host.kind.schedule().find_holders(commands) if commands else {},
     )

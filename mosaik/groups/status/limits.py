@@ -14,7 +14,7 @@ from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.limits import LimitReport
 from mosaik.groups.runtime.machine.task_reports import TaskHealth
 from mosaik.primitives.access import MAX_REVOKED
-from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MAX_RECORD_BYTES, MachineRecord
+from mosaik.primitives.machine_spec import MAX_MACHINE_VERSION, MAX_SPEC_BYTES, MachineSpec
 from mosaik.state_machine.protocol.state_machine import StateSize
 
 #: The part of a limit from which the status warns.
@@ -112,14 +112,14 @@ def group_limits(
         yield LimitReport("task_bytes", tasks.counts.size, tasks.counts.max_size)
     if size.quota_bytes:
         yield LimitReport("quota_bytes", size.state_bytes or 0, size.quota_bytes)
-    yield LimitReport("schema_bytes", _size_of(applier.machine_record), MAX_RECORD_BYTES)
+    yield LimitReport("schema_bytes", _size_of(applier.machine_spec), MAX_SPEC_BYTES)
     yield LimitReport("machine_versions", applier.version, MAX_MACHINE_VERSION)
     yield LimitReport("revoked_names", len(applier.sessions.access.revoked), MAX_REVOKED)
 
 
 @lru_cache(maxsize=16)
-def _size_of(record: MachineRecord) -> int:
-    return len(encode(record))
+def _size_of(spec: MachineSpec) -> int:
+    return len(encode(spec))
 
 
 def is_nearly_reached(report: LimitReport) -> bool:

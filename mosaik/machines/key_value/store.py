@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik.encoding.chunks import decode_records, drain, encode_records, require_end
+from mosaik.encoding.chunks import decode_items, drain, encode_items, require_end
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
@@ -309,8 +309,8 @@ class Store:
             return ()
         return chain(
             [_additions_codec.encode(additions)],
-            encode_records(drain(list(self.imported_leases.values()))),
-            encode_records(drain(list(self.leases.spent.items()))),
+            encode_items(drain(list(self.imported_leases.values()))),
+            encode_items(drain(list(self.leases.spent.items()))),
         )
 
     def _restore_additions(self, chunks: Iterator[bytes]) -> None:
@@ -319,17 +319,17 @@ class Store:
         self.import_id = additions.import_id
         self.default_quota = additions.default_quota
         self.history.set_limits(additions.history_events, additions.history_bytes)
-        for leases in decode_records(chunks, ImportedLease, additions.imported_lease_count):
+        for leases in decode_items(chunks, ImportedLease, additions.imported_lease_count):
             self.imported_leases.update({lease.id: lease for lease in leases})
-        for pairs in decode_records(chunks, tuple[int, float], additions.spent_count):
+        for pairs in decode_items(chunks, tuple[int, float], additions.spent_count):
             self.leases.spent.update(pairs)
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the state now, and return an iterator that encodes the copy."""
         return chain(
             [_header_codec.encode(self._header())],
-            encode_records(drain(list(self.leases.records.values()))),
-            encode_records(self.items.snapshot()),
+            encode_items(drain(list(self.leases.records.values()))),
+            encode_items(self.items.snapshot()),
             self.history.snapshot(),
             self._snapshot_additions(),
         )
@@ -340,9 +340,9 @@ class Store:
         self.clear()
         table.first_id, table.last_id, table.timers.clock = header[:3]
         self.quota, self.compacted, leases, items = header[3:]
-        for lease in chain.from_iterable(decode_records(chunks, LeaseRecord, leases)):
+        for lease in chain.from_iterable(decode_items(chunks, LeaseRecord, leases)):
             table.add(lease)
-        for item in chain.from_iterable(decode_records(chunks, Item, items)):
+        for item in chain.from_iterable(decode_items(chunks, Item, items)):
             self.add(item)
         self.history.restore(chunks)
         self._restore_additions(chunks)

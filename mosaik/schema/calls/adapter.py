@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-A receiver is a member, for a client; the leader, for a member; and the record in force, for the leader. An
+A receiver is a member, for a client; the leader, for a member; and the spec in force, for the leader. An
 `Adapter` removes the parts that the receiver lacks if they have their default, and names any other such part.
 
 An idempotency key comes with a fingerprint of its command, which the group compares with that of the first

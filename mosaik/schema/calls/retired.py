@@ -6,28 +6,28 @@ A retired part stays in the schema, where it gets a `Retirement`. Once that is r
 the part can have only its default.
 
 The line may then be deleted. But timers, tasks and older callers still hold the part, and so do the
-fingerprints of idempotency keys. The record's history therefore keeps the part for good, beside the schema
+fingerprints of idempotency keys. The spec's history therefore keeps the part for good, beside the schema
 on which members agree; see `recorded_calls`. Code without the line drops the part before it decodes a call.
 """
 
 from functools import lru_cache
 
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.tree import Pairs, Part, Tree, Trees
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 from mosaik.schema.wire import Deleted, DeletedParts, forms_within
 
 
 @lru_cache(maxsize=16)
-def recorded_trees(record: MachineRecord) -> Trees:
-    """Return the calls in a record, including the deleted parts."""
-    contents = read_record(record)
+def recorded_trees(spec: MachineSpec) -> Trees:
+    """Return the calls in a spec, including the deleted parts."""
+    contents = contents_of(spec)
     return Trees(contents.calls, contents.history.deleted_arguments)
 
 
-def recorded_calls(record: MachineRecord) -> Tree:
-    """Return the commands and tasks in a record, including the deleted parts."""
-    return recorded_trees(record).commands
+def recorded_calls(spec: MachineSpec) -> Tree:
+    """Return the commands and tasks in a spec, including the deleted parts."""
+    return recorded_trees(spec).commands
 
 
 def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:

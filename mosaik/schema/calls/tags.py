@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 A class with `__tag__` sends that tag even outside a union, so that it can join one later. But a class that
 gets `__tag__` when it is renamed has had no tag there, and old callers, timers and fingerprints have none.
-The code is the same in both cases, so the receiver's schema decides. For the leader that is the record in
+The code is the same in both cases, so the receiver's schema decides. For the leader that is the spec in
 force, and so such a tag is never recorded. Decoding needs no help: outside a union, a tag is optional.
 """
 

@@ -25,7 +25,7 @@ from typing import Final, Generic, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.encoding.chunks import decode_records, drain, encode_records
+from mosaik.encoding.chunks import decode_items, drain, encode_items
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, Compacted, ConfigError
 from mosaik.state_machine.protocol.holds import Holds, Scope
@@ -407,7 +407,7 @@ class EventHistory:
         """Copy the history now, and return an iterator that encodes the copy in chunks."""
         events = self._events[self._start :]
         header = _header_codec.encode((self.revision, self._beginning, len(events)))
-        return chain([header], encode_records(drain(events)))
+        return chain([header], encode_items(drain(events)))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the history. Take only the chunks that `snapshot` produced from the iterator."""
@@ -415,7 +415,7 @@ class EventHistory:
         self.clear(newest)
         self._beginning = beginning
         # `publish` could drop events that the other members keep, if the state has shrunk.
-        for events in decode_records(chunks, StoredEvent, count):
+        for events in decode_items(chunks, StoredEvent, count):
             self._events += events
             self._offsets.extend(accumulate(map(size_of, events), initial=self._offsets.pop()))
         revisions = [revision for revision, _ in groupby(self._events, _revision_of)]

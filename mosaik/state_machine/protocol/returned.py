@@ -8,7 +8,7 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 
 
 class ReturnedReader(Protocol):
-    """Reads the results and events of a `Machine` while one record is in force."""
+    """Reads the results and events of a `Machine` while one spec is in force."""
 
     @cached_property
     def codec(self) -> ResultCodec:

@@ -12,7 +12,7 @@ from mosaik.errors import ERROR_RESULTS, CodecError, Rejected
 from mosaik.primitives.access import Caller
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.adapter import Calls
 from mosaik.schema.calls.limit import CallLimit, CheckedCall
 from mosaik.state_machine.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
@@ -153,8 +153,8 @@ class Internals(NamedTuple):
         describe_undecodable: Returns why a peer's or a client's command could not be decoded.
         reset: Takes the place of the machine's `reset`, if that refuses callers once it has joined.
         restore: Likewise for `restore`.
-        returned: Only a `Machine` has it. It returns the reader of results and events under a record, or for
-            None under the record that is in force on this instance.
+        returned: Only a `Machine` has it. It returns the reader of results and events under a spec, or for
+            None under the spec that is in force on this instance.
     """
 
     required_version: Callable[[Any], int]
@@ -183,7 +183,7 @@ class Internals(NamedTuple):
     describe_undecodable: Callable[[bytes, CodecError], str] = lambda _, error: str(error)
     reset: Callable[[], None] | None = None
     restore: Callable[[Iterable[bytes]], None] | None = None
-    returned: Callable[[MachineRecord | None], ReturnedReader] | None = None
+    returned: Callable[[MachineSpec | None], ReturnedReader] | None = None
 
 
 @lru_cache(maxsize=256)
@@ -425,7 +425,7 @@ def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:
 def result_codec_of(
     machine: StateMachine[Any, Any, Any], *, across_versions: bool = False
 ) -> ResultCodec:
-    """Return a codec for a machine's results. That of a `Machine` is for the record in force now."""
+    """Return a codec for a machine's results. That of a `Machine` is for the spec in force now."""
     internals = internals_of(machine)
     if internals.returned is not None:
         return internals.returned(None).codec

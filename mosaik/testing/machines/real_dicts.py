@@ -61,8 +61,8 @@ def require_same_answer(
     assert runner.query_context is not None
     other.join(runner.query_context, Budget)
     other.rows = runner.rows.fork()
-    if other.record is not runner.record:
-        other.enforce(runner.record)
+    if other.spec is not runner.spec:
+        other.enforce(runner.spec)
 
     def ask() -> Any:
         try:

@@ -28,12 +28,12 @@ from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.machines.machine.rows.store import DEFINE, INDEXED, PUT, SORTED, Change, Rows
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import split_effects
 from mosaik.schema.calls.tree import Tree
-from mosaik.schema.contents import Recorded
+from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import Call, Class, ClassKind, Schema
 from mosaik.schema.wire import ShortSlot, Slot
 from mosaik.state_machine.protocol.events import EventHistory
@@ -162,7 +162,7 @@ def test_upgrade_after_the_snapshot_is_refused_with_the_earlier_code_too() -> No
 
 def test_renumbered_enum_of_a_result_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     edits(
-        old_formats.read_contents, "record.contents", """record.contents.replace('"1"', '"3"')"""
+        old_formats.read_contents, "spec.contents", """spec.contents.replace('"1"', '"3"')"""
     ).plant(monkeypatch)
     with pytest.raises(StorageMismatch, match="the members of Kind differ"):
         convert("kiosk")
@@ -281,7 +281,7 @@ def test_time_in_a_typed_container_beside_any_is_converted() -> None:
 def converted_rows(*changes: Change) -> Rows:
     old, new = Rows(), Rows()
     old.apply(changes)
-    new.restore(RowConverter(MachineRecord()).snapshot(old.snapshot()))
+    new.restore(RowConverter(MachineSpec()).snapshot(old.snapshot()))
     return new
 
 
@@ -303,7 +303,7 @@ def test_tasks_in_an_older_format_are_refused() -> None:
 
 
 def test_generic_model_that_was_saved_without_its_tag_is_refused() -> None:
-    contents = Recorded(Schema(classes={"Tag": Class(ClassKind.RECORD, label="Box")}))
+    contents = SpecContents(Schema(classes={"Tag": Class(ClassKind.RECORD, label="Box")}))
     require_tagged(encode(Header("Tag[int]")), contents)
     with pytest.raises(Inconvertible, match='__tag__ = "Box"'):
         require_tagged(encode(Header("Box[int]")), contents)

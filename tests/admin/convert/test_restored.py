@@ -9,7 +9,7 @@ import pytest
 
 import mosaik.machines
 from mosaik import Client, Network
-from mosaik.admin.convert import choice, log, old_formats, record, tags, times
+from mosaik.admin.convert import choice, log, old_formats, spec, tags, times
 from mosaik.collections import Cell, Dict, OpenOptions, PriorityQueue, Set, Vec
 from mosaik.coordination import watch
 from mosaik.encoding.codec import Codec
@@ -28,7 +28,7 @@ from mosaik.groups.runtime.machine.versions.deferral import Deferrals
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.machines.machine.sweeps import planning
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 from tests.admin.convert.machines import (
     ALONE,
     DELAY,
@@ -159,7 +159,7 @@ def encoded_default(of: Any, value: object) -> bytes:
 async def check_diary() -> None:
     snapshot = convert_and_restore("diary").logs[0].header.snapshot
     assert snapshot is not None
-    recorded = read_record(snapshot.metadata.machine)
+    recorded = contents_of(snapshot.metadata.machine)
     deleted = recorded.history.deleted_arguments["note"]["deleted"].slot.retired
     assert deleted is not None
     assert deleted.default == encoded_default(datetime, NIGHT)
@@ -288,14 +288,14 @@ BUGS: Final[list[tuple[Bug, Callable[[], Awaitable[None]]]]] = [
     (
         bug(
             "leaves a retired default",
-            replaces(record._with_new_default, lambda deleted, path, times: deleted),
+            replaces(spec._with_new_default, lambda deleted, path, times: deleted),
         ),
         check_diary,
     ),
     (
         bug(
             "forgets deleted fields",
-            edits(record.convert_record, "contents.deleted_arguments", "{}"),
+            edits(spec.convert_spec, "contents.deleted_arguments", "{}"),
         ),
         check_kiosk,
     ),

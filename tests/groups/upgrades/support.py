@@ -36,7 +36,7 @@ def speaking(versions: VersionRange) -> Generator[None]:
 def record_without_sweeping(harness: Any, machine: Any) -> None:
     """Put other code's schema in force in a harness, and leave its work on the rows to `run_backfills`."""
     harness.restart(machine, rollout=True)
-    harness._put_in_force(harness._next_record(harness.version))
+    harness._put_in_force(harness._next_spec(harness.version))
 
 
 class Add(msgspec.Struct, tag="add"):

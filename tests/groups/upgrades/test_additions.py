@@ -13,9 +13,9 @@ from mosaik.errors import ConfigError, GroupMismatch, Offline, OutcomeUnknown, V
 from mosaik.groups.runtime.machine.versions import activation
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.primitives import machine_record
-from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
-from mosaik.schema.recorded import revision_of
+from mosaik.primitives import machine_spec
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
+from mosaik.schema.spec import revision_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import (
     Edit,
@@ -44,7 +44,7 @@ async def read(node: Node, expression: str) -> Any:
 
 
 def revision(node: Node) -> int | None:
-    return revision_of(node.group._running.host.applier.machine_record)
+    return revision_of(node.group._running.host.applier.machine_spec)
 
 
 async def conflict(node: Node) -> str:
@@ -252,8 +252,8 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
         group = newer.start(release(version(2))(), bootstrap_expect=2)
         older.start(NOTED(), bootstrap_expect=2)
         await until(lambda: any(it.declaration for it in group._running.port.bonds))
-        record = machine_record_codec.decode(group._running.host.activation.initial_record())
-    assert record == older.group._running.host.applier.code.declaration
+        spec = machine_spec_codec.decode(group._running.host.activation.initial_spec())
+    assert spec == older.group._running.host.applier.code.declaration
 
 
 @pytest.mark.slow
@@ -262,11 +262,11 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
     [
         (
             test_addition_waits_until_every_member_runs_the_same,
-            edits(Activation._due_record, "rollout.is_unanimous", "True"),
+            edits(Activation._due_spec, "rollout.is_unanimous", "True"),
         ),
         (
             test_addition_waits_until_every_member_runs_the_same,
-            edits(Activation._due_record, "len(bonded) < len(members)", "False"),
+            edits(Activation._due_spec, "len(bonded) < len(members)", "False"),
         ),
         (test_sole_node_has_its_additions_in_force_before_it_serves, skips(Activation.on_applied)),
         (
@@ -313,10 +313,10 @@ async def test_addition_that_is_too_large_for_the_log_leaves_the_group_running(
 ) -> None:
     (node,) = await nodes.form(OLD(), auto_upgrade=False)
     await node.restart(NOTED())
-    limit = len(machine_record_codec.encode(node.group._running.host.applier.machine_record)) - 60
-    codec: PlainCodec[MachineRecord] = PlainCodec(MachineRecord, limit=limit)
-    for module in (machine_record, activation):
-        monkeypatch.setattr(module, "machine_record_codec", codec)
+    limit = len(machine_spec_codec.encode(node.group._running.host.applier.machine_spec)) - 60
+    codec: PlainCodec[MachineSpec] = PlainCodec(MachineSpec, limit=limit)
+    for module in (machine_spec, activation):
+        monkeypatch.setattr(module, "machine_spec_codec", codec)
     with pytest.raises(VersionNotInForce, match="too large"):
         await node.group.upgrade()
     await run(node, "self.limit += 1")

@@ -11,7 +11,7 @@ from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.pending_defaults import set_marks
 from mosaik.machines.machine.evaluation.transaction import Transaction
-from mosaik.machines.machine.replication import recording
+from mosaik.machines.machine.replication import spec_builder
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, release, version
@@ -187,7 +187,7 @@ def test_comparison_lists_an_edited_default_with_both_values() -> None:
         ),
         (
             test_default_on_which_a_row_depends_outlives_a_rollback_and_other_changes,
-            returns(recording._of_other_releases, EncodedDefaults()),
+            returns(spec_builder._of_other_releases, EncodedDefaults()),
         ),
     ],
     ids=["attribute", "large default", "field", "not in force", "rolled back"],

@@ -12,7 +12,7 @@ from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.primitives.ids import PeerId
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Attribute, Container, Reference, Schema
-from mosaik.schema.recorded import read_record, require_well_formed, with_contents
+from mosaik.schema.spec import contents_of, require_well_formed, with_contents
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 
@@ -135,7 +135,7 @@ def test_malformed_declaration_of_a_peer_is_an_obstacle(parts: dict[str, Any]) -
     code = MachineHarness(release(attribute("it: Plan = Plan.FREE")))._code
     own = code.declaration
     assert own is not None
-    other = with_contents(own, replace(read_record(own), **parts))
+    other = with_contents(own, replace(contents_of(own), **parts))
     other = replace(other, schema=(*own.schema, ("run.statement", "str, since x, default y")))
     require_well_formed(other)
     peer = PeerId.from_bytes(bytes(32))

@@ -81,7 +81,7 @@ def test_record_without_a_schema_puts_no_index_in_force_among_peers() -> None:
     harness: Any = MachineHarness(release(version(2)), version=1)
     harness._load(release(index(), version(2)))
     harness._runner.is_replica = True
-    harness._put_in_force(harness._record)
+    harness._put_in_force(harness._spec)
     with pytest.raises(VersionNotInForce, match="reads the index"):
         _ = harness.machine.by
     harness.upgrade()

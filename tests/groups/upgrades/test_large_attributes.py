@@ -82,7 +82,7 @@ def test_state_tools_hide_a_retired_value_before_it_is_deleted(kind: tuple[Edit,
     retired = field("old: Annotated[str, StoredAs('fax'), Retired()] = ''")
     renamed = field("fax: Annotated[str, StoredAs('phone')] = 'kept'")
     record_without_sweeping(harness, release(retired, renamed, *kind))
-    attributes = Attributes(harness._runner.rows, harness._record)
+    attributes = Attributes(harness._runner.rows, harness._spec)
     *_, (_, _, cell) = attributes.elements("orders")
     assert attributes.decoders("orders")[1](cell).fields == {"cents": ROWS - 1, "fax": "kept"}
 
@@ -111,7 +111,7 @@ def checked(harness: Any, new: Any) -> Any:
     """Restart with narrower code, and return a check that has passed over the present rows."""
     harness.restart(new, rollout=True)
     runner = harness._runner
-    check = runner.row_check(runner.rows, harness._next_record(1))
+    check = runner.row_check(runner.rows, harness._next_spec(1))
     deque(check.start(runner.rows), 0)
     assert check.done == check.total == ROWS
     return check

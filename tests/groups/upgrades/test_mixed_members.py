@@ -20,7 +20,7 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.recorded_schema import find_misfit
 from mosaik.groups.runtime.requests.session import OwnSession
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
 from tests.groups.upgrades.support import Node, Nodes
@@ -340,7 +340,7 @@ async def test_member_checks_its_rows_for_code_that_it_does_not_have(nodes: Node
     (node,) = await nodes.form(WIDE())
     declaration = kind_of(NARROW()).code.declaration
     assert declaration is not None
-    running, encoded = node.group._running, machine_record_codec.encode(declaration)
+    running, encoded = node.group._running, machine_spec_codec.encode(declaration)
     await run(node, "self.orders['b'] = Order(1, 'Oslo')")
     assert not await find_misfit(running, encoded)
     await run(node, STORE_NONE)
@@ -354,7 +354,7 @@ async def test_member_checks_its_timers_for_code_that_it_does_not_have(nodes: No
     (node,) = await nodes.form(wide())
     declaration = kind_of(narrow()).code.declaration
     assert declaration is not None
-    running, encoded = node.group._running, machine_record_codec.encode(declaration)
+    running, encoded = node.group._running, machine_spec_codec.encode(declaration)
     await run(node, "self.schedule(Shop.add(1), after=600, key='a')")
     assert not await find_misfit(running, encoded)
     await run(node, "self.schedule(Shop.add(None), after=600, key='b')")

@@ -13,7 +13,7 @@ from mosaik.admin.rebind import rebind_store
 from mosaik.errors import ConfigError, GroupMismatch, GroupTerminated, VersionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.config import Observer
-from mosaik.schema.recorded import call_defaults_of
+from mosaik.schema.spec import call_defaults_of
 from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import V1, Node, Nodes
@@ -28,7 +28,7 @@ STATE = "self.limit, self.sold, self.orders['a'].note"
 
 
 async def write_history(node: Path, backup: Path, *, is_pruned: bool = False) -> tuple[int, int]:
-    """Run three releases. Return an index before the record of the addition, and one after it."""
+    """Run three releases. Return an index before the spec of the addition, and one after it."""
     async with running(node, FIRST(), keep=1) as group:
         await group.execute(FIRST.run("self.orders['a'] = Order(1)"))
         await group.execute(FIRST.refund())
@@ -73,7 +73,7 @@ async def test_tool_keeps_the_recorded_defaults(tmp_path: Path, tool: str, is_pr
         force_new_cluster(node)
     else:
         await rebind(node, RENAMED)
-    for _ in range(2):  # The first start may write another record.
+    for _ in range(2):  # The first start may write another spec.
         assert await state_of(node, RENAMED if tool == "rebind" else EDITED) == "(10, 1, 'none')"
 
 
@@ -110,9 +110,9 @@ async def test_rebind_keeps_the_defaults_of_arguments(tmp_path: Path, has_grown:
     await rebind(node, renamed, grown)
     async with running(node, renamed()) as group:
         applier = group._running.host.applier
-        await until(lambda: applier.code.describes(applier.machine_record))
-        record = applier.machine_record
-    assert [*call_defaults_of(record).values()] == ([b"\x01"] if has_grown else [])
+        await until(lambda: applier.code.describes(applier.machine_spec))
+        spec = applier.machine_spec
+    assert [*call_defaults_of(spec).values()] == ([b"\x01"] if has_grown else [])
 
 
 async def test_machine_continues_an_unused_log_of_a_state_machine(tmp_path: Path) -> None:
@@ -124,7 +124,7 @@ async def test_machine_continues_an_unused_log_of_a_state_machine(tmp_path: Path
 async def state_of_unused(node: Path) -> str:
     async with running(node, EDITED()) as group:
         await group.execute(EDITED.run("self.orders['a'] = Order(1)"))
-        assert group._running.host.applier.machine_record.is_of_machine
+        assert group._running.host.applier.machine_spec.is_of_machine
         state: str = await group.query(EDITED.read("self.limit, self.sold"))
         return state
 

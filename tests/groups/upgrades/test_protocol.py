@@ -57,10 +57,10 @@ async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: No
 async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nodes) -> None:
     with previous_release():
         (node,) = await nodes.form(V1())
-    before = node.group._running.host.applier.machine_record
+    before = node.group._running.host.applier.machine_spec
     await node.restart(V2(), auto_upgrade=False)
     await until(lambda: is_allowed(node))
-    assert node.group._running.host.applier.machine_record == replace(before, protocol=NEXT)
+    assert node.group._running.host.applier.machine_spec == replace(before, protocol=NEXT)
     await node.group.upgrade()
     assert is_allowed(node)
 
@@ -108,7 +108,7 @@ async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_memb
     [
         (
             test_protocol_waits_for_old_observer_and_for_member_without_bond,
-            edits(Activation._due_record, "len(bonded) < len(members)", "False"),
+            edits(Activation._due_spec, "len(bonded) < len(members)", "False"),
         ),
         (
             test_protocol_waits_for_old_observer_and_for_member_without_bond,

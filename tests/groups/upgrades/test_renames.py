@@ -118,7 +118,7 @@ def test_argument_that_is_added_with_a_tag_keeps_the_earlier_keys() -> None:
 def test_group_that_starts_with_a_tag_records_it() -> None:
     harness: Any = MachineHarness(NEW.Shop)
     harness.restart(NEW.Shop)
-    calls = recorded_calls(harness.machine._mosaik_runner.record)
+    calls = recorded_calls(harness.machine._mosaik_runner.spec)
     assert calls.parts["add.who"].members == {"class User"}
 
 

@@ -25,7 +25,7 @@ from mosaik.errors import (
     GroupMismatch,
     VersionNotInForce,
 )
-from mosaik.schema.recorded import read_record, with_contents
+from mosaik.schema.spec import contents_of, with_contents
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 from tests.groups.upgrades.support import Nodes
@@ -185,8 +185,8 @@ def test_upgrade_from_a_record_without_a_schema_drops_nothing_unmarked(deleted: 
     harness = MachineHarness(OLD if deleted == "attribute" else storing(old, lambda: old(1, 2)))
     code = type(harness.machine)
     harness.execute(code.place("1") if code is OLD else code.store())
-    contents = replace(read_record(harness._record), schema=None)
-    harness._record = with_contents(harness._record, contents)
+    contents = replace(contents_of(harness._spec), schema=None)
+    harness._spec = with_contents(harness._spec, contents)
     harness.restart(shop(2, deleted) if code is OLD else storing(new, new, 2))
     with pytest.raises((CodecError, ConfigError), match=r"rows\[0\] holds|count has data"):
         harness.upgrade()

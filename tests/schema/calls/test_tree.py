@@ -5,11 +5,11 @@ import pytest
 from mosaik.encoding.schema import describe_schema, described_fields
 from mosaik.errors import CodecError
 from mosaik.machines.machine.base import runner_of
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls import tree
-from mosaik.schema.contents import Recorded
+from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import Call, Class, ClassKind, Schema
-from mosaik.schema.recorded import require_well_formed, with_contents
+from mosaik.schema.spec import require_well_formed, with_contents
 from mosaik.schema.wire import Form, Nested, Slot
 from tests.schema.calls.support import release
 
@@ -89,4 +89,4 @@ def test_peer_cannot_describe_calls_that_take_exponential_space(
     classes = {str(at): Class(ClassKind.RECORD, wire=(form,)) for at, form in enumerate(forms)}
     schema = Schema(classes=classes, calls={"put": Call(wire={"a": slots[0]})})
     with pytest.raises(CodecError, match="more than 1000 arguments"):
-        require_well_formed(with_contents(MachineRecord(), Recorded(schema)))
+        require_well_formed(with_contents(MachineSpec(), SpecContents(schema)))

@@ -22,7 +22,7 @@ from mosaik.machines.machine.replication import default_edits
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from tests.planting import edits, returns, skips
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug, short_machine_run
@@ -42,7 +42,7 @@ def version_is_lost_by_snapshot(patch: pytest.MonkeyPatch) -> None:
     def resume_without_version(
         applier: Applier, last: LogId, metadata: SnapshotMetadata, sessions: SessionImage
     ) -> None:
-        resume(applier, last, msgspec.structs.replace(metadata, machine=MachineRecord()), sessions)
+        resume(applier, last, msgspec.structs.replace(metadata, machine=MachineSpec()), sessions)
 
     patch.setattr(Applier, "resume", resume_without_version)
 
@@ -83,7 +83,7 @@ def added_call_runs_before_its_record(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.RECORDED_DEFAULT, seeds=3, machine=True)
 def default_is_recorded_only_with_its_addition(patch: pytest.MonkeyPatch) -> None:
     """A command may store the leader's default by leaving it out, and the next leader has another."""
-    edits(RowsCode.amended, "not record.is_of_machine", "True").plant(patch)
+    edits(RowsCode.amended, "not spec.is_of_machine", "True").plant(patch)
 
 
 @bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)

@@ -185,7 +185,7 @@ def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderRecor
         if entry.kind is EntryKind.BOOTSTRAPPED:
             membership.check_unanimous_bootstrap(ledger, cluster, node)
         elif entry.kind is EntryKind.VERSION:
-            before = versions.newest_record(log_entries(ledger, node, 1, entry.index - 1))
+            before = versions.newest_spec(log_entries(ledger, node, 1, entry.index - 1))
             configuration = _configuration_at(ledger, node, entry.index)[1]
             versions.check_activation(ledger, entry, before, configuration)
         elif entry.kind is EntryKind.CONFIG:

@@ -14,11 +14,11 @@ from mosaik.groups.runtime.machine.purge_state import Begin, step_codec
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
 from tests.simulation.checks.reference_keys import Decision, ReferenceKeys, Verdict
-from tests.simulation.checks.versions import newest_record
+from tests.simulation.checks.versions import newest_spec
 
 __all__ = ["REJECTED_KEY", "ReferenceMap", "ReferenceSessions"]
 
@@ -43,19 +43,19 @@ class ReferenceMap:
         sessions = self.sessions = ReferenceSessions()
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
-        record, metadata = MachineRecord(), SnapshotMetadata()
+        spec, metadata = MachineSpec(), SnapshotMetadata()
         for entry in committed:
             if entry.kind is not EntryKind.COMMAND:
                 if starts_cluster(metadata, entry.index):
                     sessions.start_cluster(entry.time_ms)
                 metadata = advance_metadata(metadata, entry)
                 sessions.keys.change_limits(limits_after(metadata), entry.time_ms)
-                record = newest_record([entry], record)
+                spec = newest_spec([entry], spec)
                 continue
             header, payload = unwrap(entry.payload)
             if header is not None and not sessions.admit(header, entry.index, entry.time_ms):
                 continue
-            self.positions.append((entry.cursor, entry.time_ms, entry.checksum, record.version))
+            self.positions.append((entry.cursor, entry.time_ms, entry.checksum, spec.version))
             command: Any = decode(payload)
             if command.key == REJECTED_KEY:
                 self.results[entry.index] = "Rejected", command.value

@@ -5,7 +5,7 @@ its state. Each run of that code therefore reports a `Run` with the token that i
 committed log, decides which entries must have run, and takes only their tokens. A token of a run that never
 committed is thus in no state, result or event of the model.
 
-The model also follows the records. From them and the leader's `Release` it decides which commands must be
+The model also follows the specs. From them and the leader's `Release` it decides which commands must be
 refused, and what a value is that no command has stored.
 """
 
@@ -24,7 +24,7 @@ from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_eff
 from mosaik.primitives.access import access_codec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionOp, caller_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
@@ -34,7 +34,7 @@ from tests.simulation.checks.reference_keys import Verdict
 from tests.simulation.checks.reference_map import ReferenceSessions
 from tests.simulation.checks.reference_tasks import ReferenceTasks, is_delivered
 from tests.simulation.checks.release import REMOVABLE, Addition, Release, defaults_of, release_of
-from tests.simulation.checks.versions import newest_record
+from tests.simulation.checks.versions import newest_spec
 from tests.simulation.checks.violation import Property
 
 #: The number of rows that a migration writes, and of the keys among which its token chooses.
@@ -226,17 +226,17 @@ class ReferenceOffice:
         self._metadata = advance_metadata(self._metadata, entry)
         self.sessions.keys.change_limits(limits_after(self._metadata), entry.time_ms)
         if entry.kind is EntryKind.VERSION:
-            while self._version < newest_record([entry]).version:
+            while self._version < newest_spec([entry]).version:
                 self._version += 1
                 self._migrate(entry, self.hooks[entry.term, self._version])
         elif entry.index > 1 and (before := self._committed[entry.index - 2]).term < entry.term:
             self._ledger.counts["migrations cut short"] += before.kind is EntryKind.MIGRATION
         if entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION):
-            self._follow_record(entry, newest_record([entry]))
+            self._follow_spec(entry, newest_spec([entry]))
 
-    def _follow_record(self, entry: Entry[Any], record: MachineRecord) -> None:
-        """Require that a record keeps the defaults, and whatever the state or a timer may hold."""
-        additions, defaults = release_of(record).additions, defaults_of(record)
+    def _follow_spec(self, entry: Entry[Any], spec: MachineSpec) -> None:
+        """Require that a spec keeps the defaults, and whatever the state or a timer may hold."""
+        additions, defaults = release_of(spec).additions, defaults_of(spec)
         if entry.kind is EntryKind.BOOTSTRAPPED:
             self.initial_additions = self._in_force = additions
         self._defaults.follow(entry, self._in_force, additions, defaults)
@@ -251,7 +251,7 @@ class ReferenceOffice:
 
     def _migrate(self, entry: Entry[Any], run: Run) -> None:
         self._defaults.on_hook(run.contents.release.additions & ~self._in_force)
-        defaults = self._defaults.recorded | defaults_of(newest_record([entry]))
+        defaults = self._defaults.recorded | defaults_of(newest_spec([entry]))
         expected = _as_read(self._state, defaults, run.contents.release)
         self._require_seen(entry, run.contents, expected)
         rows = {(run.token + each) % ARCHIVE_KEYS: run.token for each in range(MIGRATED_ROWS)}

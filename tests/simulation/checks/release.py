@@ -1,6 +1,6 @@
-"""The releases of the simulated application, and what a record in the log has of them.
+"""The releases of the simulated application, and what a spec in the log has of them.
 
-The checks read a record's items themselves, without the comparison under test.
+The checks read a spec's items themselves, without the comparison under test.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from mosaik.machines.machine.evaluation.effects import decode_effects
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.model import Schema
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 
 __all__ = [
     "ALL_ADDITIONS",
@@ -82,11 +82,11 @@ class Release(NamedTuple):
 
 
 @lru_cache(maxsize=64)
-def release_of(record: MachineRecord) -> Release:
-    """Return the version and the additions that a record puts in force."""
-    calls = recorded_calls(record)
+def release_of(spec: MachineSpec) -> Release:
+    """Return the version and the additions that a spec puts in force."""
+    calls = recorded_calls(spec)
     paths = [*calls.calls, *(path for path, part in calls.parts.items() if part.deleted is None)]
-    schema = (read_record(record).schema or Schema()).state
+    schema = (contents_of(spec).schema or Schema()).state
     parts = (name for cls in schema.classes.values() for name in (*cls.fields, *cls.members))
     stored = {*schema.attributes, *parts}
     found = {
@@ -96,13 +96,13 @@ def release_of(record: MachineRecord) -> Release:
         Addition.ATTRIBUTE: "waiting" in stored,
         Addition.MEMBER: "BOX" in stored,
     }
-    return Release(record.version, Addition(sum(it.value for it in found if found[it])))
+    return Release(spec.version, Addition(sum(it.value for it in found if found[it])))
 
 
-def defaults_of(record: MachineRecord) -> dict[Addition, int]:
-    """Return the defaults that a record holds for additions, which need not be in force."""
+def defaults_of(spec: MachineSpec) -> dict[Addition, int]:
+    """Return the defaults that a spec holds for additions, which need not be in force."""
     defaults: dict[Addition, int] = {}
-    recorded = read_record(record).defaults
+    recorded = contents_of(spec).defaults
     if "waiting" in recorded.attributes:
         (change,) = decode_effects(recorded.attributes["waiting"]).changes
         defaults[Addition.ATTRIBUTE] = change[-1]

@@ -17,7 +17,7 @@ from mosaik.primitives.session_header import unwrap
 from mosaik.testing.linearizability import MapModel, Operation, check_linearizable
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_map import ReferenceMap
-from tests.simulation.checks.versions import newest_record
+from tests.simulation.checks.versions import newest_spec
 from tests.simulation.checks.violation import Property
 
 __all__ = ["ContextSummary", "MachineState", "ResultChecker", "WeakRead"]
@@ -193,7 +193,7 @@ class ResultChecker:
 
     def _require_version_matches(self, machine: MachineState) -> None:
         committed = self._ledger.cluster(machine.cluster_id).committed
-        version = newest_record(committed[: machine.applied_index]).version
+        version = newest_spec(committed[: machine.applied_index]).version
         self._ledger.require(
             (machine.version, [*machine.migrations]) == (version, [*range(2, version + 1)]),
             Property.VERSION_IN_FORCE,

@@ -9,7 +9,7 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata, WriteBatch
 from mosaik.primitives.membership import configuration_codec
 from tests.simulation.checks.ledger import ClusterLedger, Ledger
 from tests.simulation.checks.node import MonitoredNode
-from tests.simulation.checks.versions import newest_record
+from tests.simulation.checks.versions import newest_spec
 from tests.simulation.checks.violation import Property
 
 __all__ = [
@@ -36,7 +36,7 @@ def expected_metadata(cluster: ClusterLedger, index: int) -> SnapshotMetadata:
         bootstrapped=first(EntryKind.BOOTSTRAPPED),
         first_command=first(EntryKind.COMMAND),
         abandon=first(EntryKind.ABANDON),
-        machine=newest_record(entries),
+        machine=newest_spec(entries),
     )
 
 

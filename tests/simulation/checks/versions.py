@@ -1,6 +1,6 @@
 """The safety properties of rolling upgrades, and the versions of the simulated application.
 
-Version 2 adds `Map.Exchange` and version 3 adds `Map.Remove`. The checks read the records in the log
+Version 2 adds `Map.Exchange` and version 3 adds `Map.Remove`. The checks read the specs in the log
 themselves, without the code under test.
 """
 
@@ -14,7 +14,7 @@ import msgspec
 
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.session_header import SessionOp, unwrap
 from tests.simulation.checks.ledger import Ledger
@@ -26,7 +26,7 @@ __all__ = [
     "check_activation",
     "check_commands",
     "check_outside_migration",
-    "newest_record",
+    "newest_spec",
     "release_in_force",
     "required_version",
 ]
@@ -39,32 +39,30 @@ def required_version(request: object) -> int:
     return 3 if isinstance(request, Map.Remove) else 2 if isinstance(request, Map.Exchange) else 1
 
 
-def newest_record(
-    entries: Iterable[Entry[Any]], record: MachineRecord | None = None
-) -> MachineRecord:
-    """Return the record in force after these entries. ``record`` is the one in force before them."""
-    record = record or MachineRecord()
+def newest_spec(entries: Iterable[Entry[Any]], spec: MachineSpec | None = None) -> MachineSpec:
+    """Return the spec in force after these entries. ``spec`` is the one in force before them."""
+    spec = spec or MachineSpec()
     for entry in entries:
         if entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION) and entry.payload:
-            found = msgspec.msgpack.decode(entry.payload, type=MachineRecord)
-            record = found if found.version >= record.version else record
-    return record
+            found = msgspec.msgpack.decode(entry.payload, type=MachineSpec)
+            spec = found if found.version >= spec.version else spec
+    return spec
 
 
 def release_in_force(ledger: Ledger) -> Release:
     """Return the highest version and all additions that are in force in some cluster."""
-    records = (newest_record(each.committed) for each in ledger.clusters.values())
-    return reduce(Release.union, map(release_of, records), Release())
+    specs = (newest_spec(each.committed) for each in ledger.clusters.values())
+    return reduce(Release.union, map(release_of, specs), Release())
 
 
 def check_activation(
-    ledger: Ledger, entry: Entry[Any], before: MachineRecord, configuration: Configuration
+    ledger: Ledger, entry: Entry[Any], before: MachineSpec, configuration: Configuration
 ) -> None:
     """Require that a leader changes the schema only after every member has been started with the new one.
 
     A member may have been rolled back since, if the leader has yet to notice that its bond has ended.
     """
-    old, new = release_of(before), release_of(newest_record([entry]))
+    old, new = release_of(before), release_of(newest_spec([entry]))
     if old == new:
         return  # It ends the hooks of a new cluster or a discarded migration, or only adds defaults.
     ledger.counts["activations" if new.version > old.version else "changes without a version"] += 1
@@ -88,16 +86,16 @@ def check_commands(ledger: Ledger) -> None:
     """Require that no committed command is newer than the version in force at its index."""
     decode = msgspec.msgpack.Decoder(Map(str, int).command_type).decode
     for cluster in ledger.clusters.values():
-        record = MachineRecord()
+        spec = MachineSpec()
         for entry in cluster.committed:
-            record = newest_record([entry], record)
+            spec = newest_spec([entry], spec)
             if entry.kind is not EntryKind.COMMAND:
                 continue
             header, payload = unwrap(entry.payload)
             if header is None or header.op is SessionOp.COMMAND:
                 command = decode(payload)
                 ledger.require(
-                    required_version(command) <= record.version,
+                    required_version(command) <= spec.version,
                     Property.VERSION_IN_FORCE,
-                    f"{command} is committed at index {entry.index}, in version {record.version}",
+                    f"{command} is committed at index {entry.index}, in version {spec.version}",
                 )

@@ -25,7 +25,7 @@ from tests.simulation.checks.release import (
     Release,
     release_of,
 )
-from tests.simulation.checks.versions import NEWEST_VERSION, newest_record, release_in_force
+from tests.simulation.checks.versions import NEWEST_VERSION, newest_spec, release_in_force
 from tests.simulation.faults.injector import FaultInjector
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
@@ -90,7 +90,7 @@ class Rollout:
         world, in_force = self._world, release_in_force(self._world.ledger)
         is_bootstrapped = any(each.bootstrapped for each in world.ledger.clusters.values())
         if world.scenario.is_volatile and not is_bootstrapped:
-            return  # Voters whose code the first record refuses would lose their logs, beyond the budget.
+            return  # Voters whose code the first spec refuses would lose their logs, beyond the budget.
         ahead = [node for node in world.nodes if not in_force.covers(node.release)]
         if ahead and self._rng.random() < _ROLLBACK_RATE / self._pace:
             world.ledger.counts["rollbacks"] += 1
@@ -149,11 +149,11 @@ class Rollout:
     async def _upgrade(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
         with suppress(MosaikError):
             confirmed = node.running_release._replace(version=await group.upgrade())
-            record = newest_record(self._world.ledger.cluster(node.cluster_id).committed)
+            spec = newest_spec(self._world.ledger.cluster(node.cluster_id).committed)
             self._world.require(
-                release_of(record).covers(confirmed.without(Addition.COMMAND)),
+                release_of(spec).covers(confirmed.without(Addition.COMMAND)),
                 Property.CONFIRMED_CHANGE,
-                f"{node.name} confirmed {confirmed}, but {release_of(record)} is in force",
+                f"{node.name} confirmed {confirmed}, but {release_of(spec)} is in force",
             )
 
     def finish(self) -> None:
@@ -208,5 +208,5 @@ def _is_settled(node: SimNode) -> bool:
 def _has_reached(node: SimNode, release: Release) -> bool:
     if node.group is None or node.group.machine_version != release.version:
         return False
-    record = node.group._running.host.applier.machine_record  # pyright: ignore[reportPrivateUsage]  # no public equivalent
-    return node.running_release == release and release_of(record).covers(release)
+    spec = node.group._running.host.applier.machine_spec  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+    return node.running_release == release and release_of(spec).covers(release)

@@ -21,7 +21,7 @@ from mosaik.testing.linearizability import History
 from tests.simulation.checks import Property
 from tests.simulation.checks.reference_map import ReferenceMap
 from tests.simulation.checks.results import ResultChecker, WeakRead
-from tests.simulation.checks.versions import newest_record, required_version
+from tests.simulation.checks.versions import newest_spec, required_version
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
 
@@ -324,7 +324,7 @@ class Clients:
         """Require that a refused command was still too new when its call began."""
         ledger = self._world.ledger
         ledger.counts["error: VersionNotInForce"] += 1
-        version = newest_record(
+        version = newest_spec(
             ledger.cluster(call.cluster_id).committed[: call.commit_index]
         ).version
         ledger.require(

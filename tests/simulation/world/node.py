@@ -31,7 +31,7 @@ from mosaik.transport.contract import CloseReason, Link
 from tests.simulation.checks import MonitoredNode, PlainStore, Property
 from tests.simulation.checks.release import Addition, Release
 from tests.simulation.checks.results import MachineState
-from tests.simulation.checks.versions import newest_record, release_in_force, required_version
+from tests.simulation.checks.versions import newest_spec, release_in_force, required_version
 from tests.simulation.scenario import KEY_PERIODS
 from tests.simulation.world.box_office import office_of
 from tests.simulation.world.context import RunContext
@@ -444,9 +444,7 @@ class SimNode(MonitoredNode):
         """Require that the rules refuse this code, and deploy what it lacks, as the error says."""
         context, running = self._context, self.running_release
         # A start also refuses code below the version of a bootstrap that is stored, but not yet committed.
-        first = newest_record(
-            [it for it in self.store.entries if it.kind is EntryKind.BOOTSTRAPPED]
-        )
+        first = newest_spec([it for it in self.store.entries if it.kind is EntryKind.BOOTSTRAPPED])
         in_force = release_in_force(context.ledger).union(Release(first.version))
         is_refused = not running.fits(in_force)
         if not is_refused and context.scenario.machine:

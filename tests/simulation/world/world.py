@@ -212,7 +212,7 @@ class _MonitoredCore(Consensus):
         if self._world.allows_solo_bootstrap:
             # This phase tests separate bootstraps, which the discovery gate would mostly prevent.
             inputs = [
-                BootstrapGate(record=it.record) if isinstance(it, BootstrapGate) else it
+                BootstrapGate(spec=it.spec) if isinstance(it, BootstrapGate) else it
                 for it in inputs
             ]
         self._world.ledger.counts["wake-ups"] += any(isinstance(each, Resumed) for each in inputs)

@@ -7,7 +7,7 @@ There are two kinds. A `StateMachine` is *replayed*: the log holds its commands,
 (`mosaik.machines.machine.replication`). They differ in three parts, which the kind supplies:
 
 =================  =====================================================================================
-`MachineCode`      compares this node's code with the records in the log.
+`MachineCode`      compares this node's code with the specs in the log.
 `ReplicaExecutor`  applies committed entries on every member.
 `Leader`           appends commands and versions, and runs timers and tasks, while this node is the leader.
 =================  =====================================================================================
@@ -28,7 +28,7 @@ from mosaik.groups.runtime.machine.row_storage import Paging
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: Submits a command as a caller on this node would. It raises `Offline`.
@@ -86,21 +86,21 @@ class Upgrade(NamedTuple):
     """A machine version for the leader to put in force, with the callbacks that report the outcome.
 
     Attributes:
-        record: The payload of the ``VERSION`` entry.
+        spec: The payload of the ``VERSION`` entry.
         on_refused: Called if the core did not append that entry.
         on_failed: Called if the leader's migration raised.
         confirm: Called at the end of the leader's migration, which is discarded if it returns False.
     """
 
     version: int
-    record: bytes
+    spec: bytes
     on_refused: Callable[[], None]
     on_failed: Callable[[ApplyError], None]
     confirm: Callable[[], bool]
 
 
 class Obstacle(NamedTuple):
-    """Why a record has to wait, although all members agree on it."""
+    """Why a spec has to wait, although all members agree on it."""
 
     reason: str
     needs_operator: bool = False
@@ -124,8 +124,8 @@ class Leader(Protocol):
         """Note that the next commands include those of clients. This affects speed only."""
         ...
 
-    def prepare_for(self, record: MachineRecord) -> Obstacle | None:
-        """Start or continue the work that precedes a record while commands go on, and end any other.
+    def prepare_for(self, spec: MachineSpec) -> Obstacle | None:
+        """Start or continue the work that precedes a spec while commands go on, and end any other.
 
         Return None once `upgrade` may follow.
         """

@@ -10,7 +10,7 @@ from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
 from mosaik.groups.runtime.requests.request import count_fitting
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.retired import recorded_trees
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -49,7 +49,7 @@ class LeaderAdapter:
         self._commands = internals_of(machine).commands
         self._with_earliest_keys = internals_of(machine).with_earliest_keys
         self._version = machine.version
-        self._declaration: MachineRecord | None = None
+        self._declaration: MachineSpec | None = None
         self._adapter: Adapter | None = None
 
     def adapt(self, leader: Bond, payloads: Sequence[bytes]) -> tuple[bytes, ...]:

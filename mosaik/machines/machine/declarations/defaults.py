@@ -15,7 +15,7 @@ from mosaik.schema.change import SchemaChange
 
 
 class Defaults(NamedTuple):
-    """The decoded defaults of one `MachineRecord`. Where it has none, the code's default applies.
+    """The decoded defaults of one `MachineSpec`. Where it has none, the code's default applies.
 
     Attributes:
         fields: By class and name.
@@ -54,5 +54,5 @@ class Defaults(NamedTuple):
         return constant_default(field) if field.retired == NEVER else field.fixed_default()
 
 
-#: The defaults without a record.
+#: The defaults without a spec.
 OF_CODE: Final = Defaults()

@@ -48,7 +48,7 @@ from mosaik.machines.machine.declarations.state import Attribute, DeclaredState,
 from mosaik.machines.machine.declarations.tasks import TaskMethod
 from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
 from mosaik.machines.machine.tasks.cron import Cron
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.adapter import Calls
 from mosaik.schema.calls.limit import CallLimit
 from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
@@ -59,7 +59,7 @@ from mosaik.schema.change import describe_refusals
 from mosaik.schema.compare import compare
 from mosaik.schema.history import History
 from mosaik.schema.model import CallKind, Role, Schema
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 from mosaik.schema.verdicts import judge
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.state_machine.values.classes import (
@@ -363,13 +363,13 @@ class Definition:
         """Return the calls of a version, without some tags."""
         return self.described(NEVER if version >= self._version else version, untagged).trees
 
-    def commands_under(self, record: MachineRecord) -> Calls:
-        """Return the commands with the tags that they have while a record is in force."""
-        return self.command_calls.tagged_like(record.version, recorded_trees(record))
+    def commands_under(self, spec: MachineSpec) -> Calls:
+        """Return the commands with the tags that they have while a spec is in force."""
+        return self.command_calls.tagged_like(spec.version, recorded_trees(spec))
 
-    def periods(self, record: MachineRecord) -> dict[str, int | Cron | None]:
-        """Return the `TaskOptions.period` of each task in a record, or None if this code lacks it."""
-        calls = sorted(read_record(record).calls.calls)
+    def periods(self, spec: MachineSpec) -> dict[str, int | Cron | None]:
+        """Return the `TaskOptions.period` of each task in a spec, or None if this code lacks it."""
+        calls = sorted(contents_of(spec).calls.calls)
         names = [each.removeprefix(TASK_PREFIX) for each in calls if each.startswith(TASK_PREFIX)]
         own = {name: task.options.period for name, task in self.tasks.items()}
         return {name: own.get(name) for name in names}
@@ -397,9 +397,9 @@ class Definition:
         """All that this code stores or passes. The members agree on it."""
         return self.described(NEVER).schema
 
-    def has_state_of(self, record: MachineRecord) -> bool:
-        """Return True if a record describes the attributes exactly as this code does."""
-        schema = read_record(record).schema
+    def has_state_of(self, spec: MachineSpec) -> bool:
+        """Return True if a spec describes the attributes exactly as this code does."""
+        schema = contents_of(spec).schema
         return schema is not None and schema.state == self.description.state
 
     @property
@@ -433,9 +433,9 @@ class Definition:
         """Return what one version has added according to this code, without what another has retired."""
         return self.described(added_by).schema.state.without_retired(self.drops(retired_by))
 
-    def row_schema(self, record: MachineRecord) -> RowSchema:
-        """Return the schema that holds while a record is in force."""
-        version, recorded = record.version, read_record(record)
+    def row_schema(self, spec: MachineSpec) -> RowSchema:
+        """Return the schema that holds while a spec is in force."""
+        version, recorded = spec.version, contents_of(spec)
         if recorded.schema is None:
             in_force = self.described(version).schema.without_retired(version)
         else:

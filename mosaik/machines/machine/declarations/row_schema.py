@@ -6,11 +6,11 @@ The rows always fit the schema in force, which all members had when it was recor
 code may differ from it in both directions:
 
 * What only the code has, no command may store. A new field is left out of its row while it has its default.
-* What only the record has, no call may read. Code that lacks a field is refused, so none is ever dropped.
+* What only the spec has, no call may read. Code that lacks a field is refused, so none is ever dropped.
 * A renamed class is written under its recorded tag, and read under every tag that it has had.
 
 Only code of the same version can record a schema, because later code need not mark what it adds. Under a
-record without one, the marks in the code decide. The first leader with code of that version records it.
+spec without one, the marks in the code decide. The first leader with code of that version records it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.encoding.records import RecordField, fields_of, private_fields_of
-from mosaik.schema.contents import EncodedDefaults, Recorded
+from mosaik.schema.contents import EncodedDefaults, SpecContents
 from mosaik.schema.history import History
 from mosaik.schema.model import ClassKind, Schema
 from mosaik.schema.renames import find_renames, renamed_history, renamed_keys, renamed_schema
@@ -40,13 +40,13 @@ class StoredField(NamedTuple):
 
 
 class RowSchema(NamedTuple):
-    """The contents of a record, in which each class has the tag that this code gives it.
+    """The contents of a spec, in which each class has the tag that this code gives it.
 
     Attributes:
         stored: What the rows may hold.
         code: What this code declares, including what it retires.
         tags: The tag of each class of this code.
-        recorded_tags: What the record calls the classes that this code has renamed.
+        recorded_tags: What the spec calls the classes that this code has renamed.
         in_force: The whole description, with the calls and their classes. `stored` is its state.
     """
 
@@ -73,13 +73,13 @@ class RowSchema(NamedTuple):
 
 
 def bind(
-    recorded: Recorded,
+    recorded: SpecContents,
     version: int,
     in_force: Schema,
     code: Schema,
     tags: Mapping[Any, str],
 ) -> RowSchema:
-    """Return the contents of a record, which puts a description `in_force`, in the terms of this code."""
+    """Return the contents of a spec, which puts a description `in_force`, in the terms of this code."""
     renames = find_renames(in_force, code, recorded.history)
     in_force, code = renamed_schema(in_force, renames), code.state
     return RowSchema(

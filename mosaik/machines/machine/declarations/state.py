@@ -200,7 +200,7 @@ class DeclaredState:
         classes.written_tags = schema.recorded_tags if schema else {}
         for cls, _, field, is_in_force in schema.fields() if schema else ():
             if not is_in_force and field.name not in getattr(cls, "__private_attributes__", ()):
-                with suppress(TypeError):  # The comparison with the record reports it.
+                with suppress(TypeError):  # The comparison with the spec reports it.
                     classes.omitted.setdefault(cls, {})[field.name] = defaults.of_field(cls, field)
             if not is_in_force and field.retired < NEVER:
                 classes.skipped.add((cls, field.name))

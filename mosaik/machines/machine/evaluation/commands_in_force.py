@@ -1,9 +1,9 @@
 """Decode commands with the defaults that the log records, and refuse those that its schema does not allow.
 
 The payload may come from older or newer code than this, or from a timer. A part that it lacks has the default
-that was recorded when the part was added, whatever this code's default is. A part that the record lacks must
-have its default, because another member's code may lack it too. So must a part that the record has retired.
-A value that the record allows and this code's type does not is refused, even if decoding could convert it.
+that was recorded when the part was added, whatever this code's default is. A part that the spec lacks must
+have its default, because another member's code may lack it too. So must a part that the spec has retired.
+A value that the spec allows and this code's type does not is refused, even if decoding could convert it.
 
 Every refusal is a failure and no `Rejected`, so it leaves the idempotency key unused.
 """
@@ -21,7 +21,7 @@ from mosaik.errors import AdditionNotInForce, CodecError, VersionNotInForce
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.evaluation.contradictions import contradicted_arguments
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.defaults import call_defaults
@@ -30,29 +30,29 @@ from mosaik.schema.calls.limit import CheckedCall
 from mosaik.schema.calls.retired import recorded_trees, retired_defaults
 from mosaik.schema.calls.tree import Pairs, Part, Tree
 from mosaik.schema.change import describe_refusals
-from mosaik.schema.recorded import call_defaults_of, revision_of
+from mosaik.schema.spec import call_defaults_of, revision_of
 from mosaik.state_machine.protocol.calls import text_of
 
 
 class CommandsInForce:
-    """Decodes and checks commands against one `MachineRecord`. A record without a schema allows all."""
+    """Decodes and checks commands against one `MachineSpec`. A spec without a schema allows all."""
 
-    def __init__(self, definition: Definition, record: MachineRecord) -> None:
+    def __init__(self, definition: Definition, spec: MachineSpec) -> None:
         self._definition = definition
-        self._calls = calls = definition.commands_under(record)
-        self._version = version = record.version
+        self._calls = calls = definition.commands_under(spec)
+        self._version = version = spec.version
         self._adapter: Adapter | None = None
         self._filler: Editor | None = None
         self._from_extra: Editor | None = None
-        #: They refuse a value for a retired part, and remove or refuse what only the record has.
+        #: They refuse a value for a retired part, and remove or refuse what only the spec has.
         self._retired: Editor | None = None
         self._reducer: Editor | None = None
         self._exact_reducer: Editor | None = None
         self._awaits_retirement = False
-        self._contradicted = contradicted_arguments(definition, record)
-        recorded, added = recorded_trees(record), call_defaults_of(record)
-        is_other = record.is_of_machine and recorded.commands != definition.trees(version).commands
-        self._has_older_callers = is_other or bool(revision_of(record))
+        self._contradicted = contradicted_arguments(definition, spec)
+        recorded, added = recorded_trees(spec), call_defaults_of(spec)
+        is_other = spec.is_of_machine and recorded.commands != definition.trees(version).commands
+        self._has_older_callers = is_other or bool(revision_of(spec))
         if is_other or added or retired_defaults(recorded.commands):
             self._adapter = Adapter(calls, version, recorded, added)
             self._filler = self._editor(Edits(fill=self._other_defaults(self._adapter.implied)))
@@ -143,7 +143,7 @@ class CommandsInForce:
     def admit(
         self, call: bytes, checked: CheckedCall | None = None, *, has_caller: bool = True
     ) -> Any:
-        """Do `read`, but raise `AdditionNotInForce` if the record or this code lacks a part of it.
+        """Do `read`, but raise `AdditionNotInForce` if the spec or this code lacks a part of it.
 
         See `require_not_retired` for ``has_caller``.
         """
@@ -167,7 +167,7 @@ class CommandsInForce:
     def admit_query(self, call: bytes) -> None:
         """Raise `VersionNotInForce` if a query passes a value for a retired part.
 
-        Queries wait for no record. But they may share a class with a command, whose retirement does.
+        Queries wait for no spec. But they may share a class with a command, whose retirement does.
         """
         if self._retired_in_queries is None:
             return
@@ -179,7 +179,7 @@ class CommandsInForce:
             raise error from None
 
     def defer(self, call: bytes, use: str) -> bytes:
-        """Return a call as a timer or task holds it: with the parts of the record, and no others."""
+        """Return a call as a timer or task holds it: with the parts of the spec, and no others."""
         # The command that does this has a bug, which the end of a rollout does not cure.
         self._require_defaults(call, use, has_caller=False)
         return call if self._adapter is None else self._adapter.with_retired(self.limit(call, use))
@@ -191,7 +191,7 @@ class CommandsInForce:
             raise _refusal(f"{use} {lacking}", has_caller=has_caller) from None
 
     def without_tags(self, call: bytes) -> bytes:
-        """Return a call without the tags that the record lacks."""
+        """Return a call without the tags that the spec lacks."""
         return call if self._adapter is None else self._adapter.without_tags(call)
 
     def limit(self, call: bytes, use: str) -> bytes:

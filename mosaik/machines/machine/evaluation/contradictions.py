@@ -7,20 +7,18 @@ from mosaik.encoding.annotations import union_members
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_MARK
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.defaults import unfit_defaults
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import SchemaChange, needs_mark
-from mosaik.schema.recorded import call_defaults_of
+from mosaik.schema.spec import call_defaults_of
 
 
-def contradicted_arguments(
-    definition: Definition, record: MachineRecord
-) -> dict[Any, SchemaChange]:
+def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[Any, SchemaChange]:
     """Return a refusal for each class of calls that does not allow a pending default of its arguments."""
-    in_force = recorded_calls(record).parts
-    pending = {path: it for path, it in call_defaults_of(record).items() if path not in in_force}
-    calls = union_members(definition.commands_under(record).union) if pending else ()
+    in_force = recorded_calls(spec).parts
+    pending = {path: it for path, it in call_defaults_of(spec).items() if path not in in_force}
+    calls = union_members(definition.commands_under(spec).union) if pending else ()
     return {
         call: needs_mark(
             f"the type of {path} does not allow the default with which another release has set "
@@ -28,14 +26,14 @@ def contradicted_arguments(
             "Keep that type in a union, or give the argument another name",
         )
         for call in calls
-        for path in unfit_defaults(call, record.version, pending)
+        for path in unfit_defaults(call, spec.version, pending)
     }
 
 
 def contradicted_defaults(
-    definition: Definition, record: MachineRecord, marks: Container[str]
+    definition: Definition, spec: MachineSpec, marks: Container[str]
 ) -> list[SchemaChange]:
     """Refuse each type that does not allow a pending default with one of these marks."""
-    defaults = read_defaults(definition.state, definition.row_schema(record))
-    arguments = contradicted_arguments(definition, record) if ARGUMENTS_MARK in marks else {}
+    defaults = read_defaults(definition.state, definition.row_schema(spec))
+    arguments = contradicted_arguments(definition, spec) if ARGUMENTS_MARK in marks else {}
     return [*defaults.refusals(marks).values(), *arguments.values()]

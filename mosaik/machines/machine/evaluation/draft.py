@@ -21,7 +21,7 @@ class Draft:
     """A private copy of the rows, and the revision of the newest event.
 
     `follows_commands` tells the hooks that a command has led to these rows. `row_check` has checked an
-    earlier fork for the record that they precede.
+    earlier fork for the spec that they precede.
     """
 
     rows: Rows

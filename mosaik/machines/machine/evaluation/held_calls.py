@@ -8,13 +8,13 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.schedule import Timer, timers_and_sequels
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.retired import recorded_calls, retired_defaults
 from mosaik.schema.calls.tree import Pairs
 from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.recorded import call_defaults_of
+from mosaik.schema.spec import call_defaults_of
 
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
@@ -26,13 +26,13 @@ def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
 def require_held_calls_fit(
     definition: Definition,
     rows: Rows,
-    old: MachineRecord,
-    new: MachineRecord,
+    old: MachineSpec,
+    new: MachineSpec,
     check: Callable[[], None],
 ) -> None:
     """Raise `RowDoesNotFit`, naming the holder, if a timer or a task needs what ``new`` removes.
 
-    ``old`` is the record in force. ``check`` is called for each call, and may raise to end the search.
+    ``old`` is the spec in force. ``check`` is called for each call, and may raise to end the search.
     """
     _require_commands_of_timers(definition, rows, new.version)
     _require_kept_commands(definition, rows, old, new.version, check)
@@ -42,9 +42,7 @@ def require_held_calls_fit(
             raise RowDoesNotFit(refusal)
 
 
-def judge_held_calls(
-    machine: str, old: MachineRecord, new: MachineRecord, rows: Rows
-) -> Iterator[str]:
+def judge_held_calls(machine: str, old: MachineSpec, new: MachineSpec, rows: Rows) -> Iterator[str]:
     """For each call that a timer or task holds, yield why ``new`` refuses its arguments, or ""."""
     removals = _Removals(machine, old, new)
     for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
@@ -76,7 +74,7 @@ def _require_commands_of_timers(definition: Definition, rows: Rows, version: int
 
 
 def _require_kept_commands(
-    definition: Definition, rows: Rows, old: MachineRecord, version: int, check: Callable[[], None]
+    definition: Definition, rows: Rows, old: MachineSpec, version: int, check: Callable[[], None]
 ) -> None:
     """Refuse the end of a command that a task has returned. One that ``old`` lacks awaits a rollout."""
     methods = (each.method for each in definition.commands.values())
@@ -98,15 +96,15 @@ def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
     tasks = TaskStore(rows)
     for task in tasks.all():
         yield "task", task.id, tasks.call_of(task)
-        # Any other kept command may be waiting for this very record.
+        # Any other kept command may be waiting for this very spec.
         if task.has_returned and task.phase is Phase.FAILED:
             yield "task", task.id, tasks.command_of(task)
 
 
 class _Removals:
-    """What one record refuses of the calls that the record before it allows."""
+    """What one spec refuses of the calls that the spec before it allows."""
 
-    def __init__(self, machine: str, old: MachineRecord, new: MachineRecord) -> None:
+    def __init__(self, machine: str, old: MachineSpec, new: MachineSpec) -> None:
         before, after = recorded_calls(old), recorded_calls(new)
         added = call_defaults_of(old)
         implied = {

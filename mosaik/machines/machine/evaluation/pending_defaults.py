@@ -10,7 +10,7 @@ So the effects of the first such command also define a row, the *mark* of that d
 without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
 
 Code whose type does not allow a marked default is refused at its start. If it is running already, it must not
-stop, because a majority may have it. It then leaves the default in the record, fails the calls that use an
+stop, because a majority may have it. It then leaves the default in the spec, fails the calls that use an
 attribute or have an argument that may depend on it, and puts no schema in force.
 """
 
@@ -61,7 +61,7 @@ def marks_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
 
 
 def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
-    """Return the defaults that are in force or have a mark. The next record carries no other over."""
+    """Return the defaults that are in force or have a mark. The next spec carries no other over."""
     unused = {
         each.key
         for each in schema.fields()

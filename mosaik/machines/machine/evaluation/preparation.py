@@ -1,8 +1,8 @@
-"""`Preparation`: all that the leader does to the rows so that a record can come into force.
+"""`Preparation`: all that the leader does to the rows so that a spec can come into force.
 
 Theory of operation
 -------------------
-It works on a draft while commands wait, and its effects appear together with the record. In order:
+It works on a draft while commands wait, and its effects appear together with the spec. In order:
 
 1. The hooks run: `on_new_cluster` if a cluster has begun, and `migrate` for each new version.
 2. A `Transition` makes the rows fit the new schema, and the calls of timers and tasks are checked.
@@ -48,10 +48,10 @@ from mosaik.machines.machine.sweeps.store import Sweep
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import RowDoesNotFit, describe_refusals
-from mosaik.schema.recorded import call_defaults_of, read_record, structure_of
+from mosaik.schema.spec import call_defaults_of, contents_of, structure_of
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: The version up to which the rows are migrated.
@@ -61,9 +61,9 @@ ORIGIN: Final = "@origin"
 
 
 class InForce(NamedTuple):
-    """The record in force, and what the runner has derived from it. The `workspace` is that of commands."""
+    """The spec in force, and what the runner has derived from it. The `workspace` is that of commands."""
 
-    record: MachineRecord
+    spec: MachineSpec
     schema: RowSchema
     defaults: Defaults
     workspace: Workspace
@@ -80,40 +80,40 @@ class Hooks(NamedTuple):
 
 
 class Preparation:
-    """The way from the record in force to another, or at the start of a cluster to the same."""
+    """The way from the spec in force to another, or at the start of a cluster to the same."""
 
     def __init__(
         self,
         definition: Definition,
         old: InForce,
-        record: MachineRecord,
+        spec: MachineSpec,
         draft: Draft,
         hooks: Hooks,
         budget: Budget,
     ) -> None:
         self._definition = definition
         self._old = old
-        self._record = record
+        self._spec = spec
         self._draft = draft
         self._rows = rows = draft.rows
         self._hooks = hooks
         self._budget = budget
         self._effects = CommandEffects(CommandStatus.SUCCEEDED, None)
         self._reached: int = rows.value(MIGRATED, 1)
-        self._schema = schema = definition.row_schema(record)
+        self._schema = schema = definition.row_schema(spec)
         state = definition.state
-        self._final = Workspace(state, schema, read_defaults(state, schema), record.version)
-        # A record without a schema keeps no peer's code out, so only a harness may go by its own marks.
-        may_index = read_record(record).schema is not None or not hooks.is_replica
+        self._final = Workspace(state, schema, read_defaults(state, schema), spec.version)
+        # A spec without a schema keeps no peer's code out, so only a harness may go by its own marks.
+        may_index = contents_of(spec).schema is not None or not hooks.is_replica
         recorded = schema.stored.attributes if may_index else {}
         self._indexes = {name: it for name, it in self._final.indexes.items() if name in recorded}
-        self._defaults = _defaults_before(definition, old, rows, record)
+        self._defaults = _defaults_before(definition, old, rows, spec)
 
     def run(self) -> CommandEffects:
         """Advance the draft, and return the effects."""
-        old, record, rows = self._old.record, self._record, self._rows
-        migrates = self._reached < record.version
-        is_other = structure_of(record) != structure_of(old)
+        old, spec, rows = self._old.spec, self._spec, self._rows
+        migrates = self._reached < spec.version
+        is_other = structure_of(spec) != structure_of(old)
         if is_other and (refusals := contradicted_defaults(self._definition, old, rows.heads)):
             raise RowDoesNotFit(describe_refusals(refusals))
         self._prepare_tasks()
@@ -126,14 +126,14 @@ class Preparation:
             transition.convert(self._schema)
         self._run_hooks(transition)
         self._keep_only(self._indexes)
-        planning.require_no_backfill_of_retired(self._definition, rows, old, record)
+        planning.require_no_backfill_of_retired(self._definition, rows, old, spec)
         deletions = self._fit_rows(transition) if migrates or is_other else []
-        if migrates or recorded_calls(record) != recorded_calls(old):
-            require_held_calls_fit(self._definition, rows, old, record, check)
-        if record.version == self._hooks.machine.version:  # An earlier one may lack the attribute.
+        if migrates or recorded_calls(spec) != recorded_calls(old):
+            require_held_calls_fit(self._definition, rows, old, spec, check)
+        if spec.version == self._hooks.machine.version:  # An earlier one may lack the attribute.
             self._add(self._final_transaction().kept_defaults())
-        if record != old:
-            is_pending = has_pending_arguments(record)
+        if spec != old:
+            is_pending = has_pending_arguments(spec)
             self._add(clear_marks(rows, self._schema, has_pending_arguments=is_pending))
         self._add(planning.start_sweeps(rows, deletions, self._hooks.context.time_ms))
         self._build_indexes(outdated)
@@ -152,7 +152,7 @@ class Preparation:
 
         A command could add those too. But two clusters that have formed apart merge only if one has none.
         """
-        rows, periods = self._rows, self._definition.periods(self._record)
+        rows, periods = self._rows, self._definition.periods(self._spec)
         store, now_ms = TaskStore(rows), self._hooks.context.time_ms
         may_get_tasks = self._draft.follows_commands and bool(periods or self._definition.tasks)
         if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
@@ -163,7 +163,7 @@ class Preparation:
     # -- hooks --------------------------------------------------------------------------------------
 
     def _run_hooks(self, transition: Transition) -> None:
-        reached, target = self._reached, self._record.version
+        reached, target = self._reached, self._spec.version
         if (origin := self._rows.value(ORIGIN)) is not None:
             workspace = self._migrating(reached, 1) if reached < target else self._old.workspace
             context = self._hooks.context._replace(version=reached)
@@ -179,13 +179,13 @@ class Preparation:
                 transition.retire(workspace, version)
 
     def _migrating(self, retired_by: int, drops: int) -> Workspace:
-        definition, record, schema = self._definition, self._record, self._old.schema
-        # A group's first migration may run under the record of another member's code.
-        is_own = read_record(record).schema is None or definition.has_state_of(record)
-        is_foreign = record.version == self._old.record.version and not is_own
+        definition, spec, schema = self._definition, self._spec, self._old.schema
+        # A group's first migration may run under the spec of another member's code.
+        is_own = contents_of(spec).schema is None or definition.has_state_of(spec)
+        is_foreign = spec.version == self._old.spec.version and not is_own
         if not is_foreign:
-            marked = definition.marked_schema(record.version, retired_by)
-            schema = schema.with_marks(record.version, marked)
+            marked = definition.marked_schema(spec.version, retired_by)
+            schema = schema.with_marks(spec.version, marked)
         return Workspace(
             definition.state, schema, self._defaults, drops, checks_writes=True, is_migrating=True
         )
@@ -193,13 +193,13 @@ class Preparation:
     def _run_hook(
         self, hook: Callable[[Transaction], None], version: int, workspace: Workspace
     ) -> None:
-        target, machine = self._record.version, self._hooks.machine
+        target, machine = self._spec.version, self._hooks.machine
         with self._hooks.in_transaction(version, workspace) as transaction:
             transaction.keep_indexes(IndexScope(workspace.indexes, version, self._indexes))
             self._budget.check()
             hook(transaction)
             # A group that is still in its first migration has no rows to speak of.
-            if version < target or self._reached < target == self._old.record.version:
+            if version < target or self._reached < target == self._old.spec.version:
                 complete_backfills(self._definition, machine, transaction, self._old.commands.read)
             changes = transaction.changes()
         self._budget.check()
@@ -220,9 +220,9 @@ class Preparation:
 
     def _fit_rows(self, transition: Transition) -> list[Sweep]:
         """Finish the transition, and return the deletions that it leaves."""
-        definition, old, record, rows = self._definition, self._old, self._record, self._rows
-        check = self._draft.row_check or row_check_before(definition, old, rows, record)
-        drops = definition.drops(record.version)
+        definition, old, spec, rows = self._definition, self._old, self._spec, self._rows
+        check = self._draft.row_check or row_check_before(definition, old, rows, spec)
+        drops = definition.drops(spec.version)
         names = transition.finish(self._schema, drops, check)
         return [planning.deletion_sweep(rows, name) for name in names]
 
@@ -247,37 +247,35 @@ class Preparation:
         self._add(planning.start_sweeps(self._rows, sweeps.values(), self._hooks.context.time_ms))
         small = self._indexes.keys() - sweeps.keys()
         with closing(self._final_transaction()) as builder:
-            builder.keep_indexes(
-                IndexScope(self._final.indexes, self._record.version, small, small)
-            )
+            builder.keep_indexes(IndexScope(self._final.indexes, self._spec.version, small, small))
             built = builder.changes()
         self._add(built)
 
 
 def row_check_before(
-    definition: Definition, old: InForce, rows: Rows, record: MachineRecord
+    definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> RowCheck | None:
-    """Return the check of the large attributes that must precede a record, if there is one."""
-    if not needs_row_check(definition, rows, old.record, record):
+    """Return the check of the large attributes that must precede a spec, if there is one."""
+    if not needs_row_check(definition, rows, old.spec, spec):
         return None
-    return RowCheck(definition, _defaults_before(definition, old, rows, record), old.record, record)
+    return RowCheck(definition, _defaults_before(definition, old, rows, spec), old.spec, spec)
 
 
 def _defaults_before(
-    definition: Definition, old: InForce, rows: Rows, record: MachineRecord
+    definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> Defaults:
-    """Return the defaults for the work that precedes a record.
+    """Return the defaults for the work that precedes a spec.
 
-    What that work leaves out of the rows is read under the record, so additions get its defaults.
+    What that work leaves out of the rows is read under the spec, so additions get its defaults.
     """
-    if record == old.record:
+    if spec == old.spec:
         return old.defaults
     kept = drop_unused(old.defaults, old.schema, rows)
-    new = read_defaults(definition.state, definition.row_schema(record)).attributes
+    new = read_defaults(definition.state, definition.row_schema(spec)).attributes
     added = {name: each for name, each in new.items() if name not in old.schema.stored.attributes}
     return kept._replace(attributes={**added, **kept.attributes})
 
 
-def has_pending_arguments(record: MachineRecord) -> bool:
-    """Return True if a record has the default of an argument that is not in force."""
-    return not call_defaults_of(record).keys() <= recorded_calls(record).parts.keys()
+def has_pending_arguments(spec: MachineSpec) -> bool:
+    """Return True if a spec has the default of an argument that is not in force."""
+    return not call_defaults_of(spec).keys() <= recorded_calls(spec).parts.keys()

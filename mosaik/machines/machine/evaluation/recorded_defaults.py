@@ -1,4 +1,4 @@
-"""Converts between `Defaults` and the `EncodedDefaults` of a record.
+"""Converts between `Defaults` and the `EncodedDefaults` of a spec.
 
 The default of something that is not in force may stem from a release that was rolled back. If this code gives
 that name another type or container, it means another thing, and the default does not count. It is

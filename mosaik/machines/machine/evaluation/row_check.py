@@ -3,11 +3,11 @@
 Theory of operation
 -------------------
 Whether a row fits depends on its bytes alone. So the leader first checks a fork of the rows, in slices
-between commands. When it then puts the record in force, it checks only the rows that have changed since that
+between commands. When it then puts the spec in force, it checks only the rows that have changed since that
 fork.
 
 The log knows nothing of this, and a new leader starts again. A logged cursor would prove nothing: until the
-record is in force, a member with the old code may lead, and store any old value behind it.
+spec is in force, a member with the old code may lead, and store any old value behind it.
 """
 
 from collections.abc import Callable, Iterator
@@ -34,15 +34,13 @@ from mosaik.machines.machine.rows.store import DROP, Rows
 from mosaik.machines.machine.sweeps.store import needs_slices
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.recorded import read_record, structure_of
+from mosaik.schema.spec import contents_of, structure_of
 
 
-def needs_row_check(
-    definition: Definition, rows: Rows, old: MachineRecord, new: MachineRecord
-) -> bool:
-    """Return True if a record puts this code's schema in force, and some attribute is large."""
+def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec) -> bool:
+    """Return True if a spec puts this code's schema in force, and some attribute is large."""
     return (
         old != new
         and any(needs_slices(rows, name) for name in definition.state.attributes)
@@ -52,17 +50,17 @@ def needs_row_check(
 
 
 class RowCheck:
-    """The check between two `records`, for which `needs_row_check` holds. `defaults` are the first one's.
+    """The check between two `specs`, for which `needs_row_check` holds. `defaults` are the first one's.
 
     Attributes:
         total: The rows that `start` has to visit, of which it has `done` some.
     """
 
     def __init__(
-        self, definition: Definition, defaults: Defaults, old: MachineRecord, new: MachineRecord
+        self, definition: Definition, defaults: Defaults, old: MachineSpec, new: MachineSpec
     ) -> None:
-        self.records: Final = old, new
-        self._old, self._new = map(definition.row_schema, self.records)
+        self.specs: Final = old, new
+        self._old, self._new = map(definition.row_schema, self.specs)
         self._drops = definition.drops(new.version)
         self._workspace = Workspace(definition.state, self._new, defaults, self._drops)
         # The code has the retired fields too, which the rows keep until a sweep deletes them.
@@ -85,15 +83,15 @@ class RowCheck:
         return self._until_error(chain(*searches, self._check_fork(rows, names, stale)))
 
     def _until_error(self, steps: Iterator[None]) -> Iterator[None]:
-        """Leave any error to `finish`, where it fails the record and not the leader."""
+        """Leave any error to `finish`, where it fails the spec and not the leader."""
         try:
             yield from steps
         except Exception as error:  # noqa: BLE001 - decoding a row may run the application's code
             self._error = error
 
     def _narrowed_indexes(self, rows: Rows) -> Iterator[DeclaredIndex]:
-        """Yield the large indexes that the record replaces with unique ones, unless `migrate` comes first."""
-        old, new = self.records
+        """Yield the large indexes that the spec replaces with unique ones, unless `migrate` comes first."""
+        old, new = self.specs
         for name, before in (
             self._old.stored.attributes.items() if new.version == old.version else ()
         ):
@@ -117,7 +115,7 @@ class RowCheck:
                     holders[place] = entry[1]
 
     def _check_fork(self, rows: Rows, names: list[str], stale: StaleHeaders) -> Iterator[None]:
-        old, new = self.records
+        old, new = self.specs
         for name in names:
             can_stay = partial(self._can_stay, self._access(rows), stale, name)
             try:
@@ -167,8 +165,8 @@ class RowCheck:
 
     def _stale_headers(self, rows: Rows) -> StaleHeaders:
         layouts = layouts_in(rows, self._workspace.classes)
-        old, unrecorded = self.records[0], unrecorded_fields(self._new)
-        is_exact = read_record(old).schema is not None
+        old, unrecorded = self.specs[0], unrecorded_fields(self._new)
+        is_exact = contents_of(old).schema is not None
         return StaleHeaders(self._old, layouts, self._drops, unrecorded, is_exact=is_exact)
 
     def _large(self, rows: Rows) -> Iterator[str]:
@@ -188,7 +186,7 @@ class RowCheck:
     def _can_stay(
         self, access: Access, stale: StaleHeaders, name: str, place: Any, key: Cell, cell: Cell
     ) -> bool:
-        """Return False if a row must be rewritten with the record. Raise if it does not fit."""
+        """Return False if a row must be rewritten with the spec. Raise if it does not fit."""
         where, head = self._workspace.attributes[name].where, access.rows.heads[name]
         if is_urgent := bool(stale.all) and stale.is_urgent(key, cell):
             try:

@@ -106,7 +106,7 @@ from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep
 from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.limit import MAX_VALUES, CheckedCall
 from mosaik.state_machine.protocol.call_health import NEAR, CallHealth, CallKind
 from mosaik.state_machine.protocol.calls import describe_error, name_of, preview, text_of
@@ -149,15 +149,15 @@ class Runner:
     def __init__(self, machine: Any, definition: Definition) -> None:
         self._machine: Final = machine
         self.definition: Final = definition
-        #: The record in force, and the schema and the defaults that it holds.
-        self.record = MachineRecord()
+        #: The spec in force, and the schema and the defaults that it holds.
+        self.spec = MachineSpec()
         self.schema: RowSchema | None = None
         self._defaults = OF_CODE
         self._has_pending_arguments = False
-        self.commands = CommandsInForce(definition, self.record)
-        self.returned = Returned(definition, self.record)
+        self.commands = CommandsInForce(definition, self.spec)
+        self.returned = Returned(definition, self.spec)
         self._workspace = Workspace(definition.state)
-        #: The workspace of commands, which has the schema of that record.
+        #: The workspace of commands, which has the schema of that spec.
         self._in_force = self._workspace
         self.rows = Rows()
         #: From the next reset on, the pool for the rows, and the bytes for their decoded values.
@@ -192,9 +192,9 @@ class Runner:
         self._staged: Rows | None = None
         self._staged_events: Final[list[tuple[str, bytes]]] = []
 
-    def returned_under(self, record: MachineRecord | None) -> Returned:
+    def returned_under(self, spec: MachineSpec | None) -> Returned:
         """Do `Internals.returned`."""
-        return self.returned if record is None else Returned(self.definition, record)
+        return self.returned if spec is None else Returned(self.definition, spec)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
@@ -202,15 +202,15 @@ class Runner:
         self.outside = Outside()
         self._plain.clear()
 
-    def enforce(self, record: MachineRecord) -> None:
-        """Read rows with the defaults of a record, and let commands write only what it has."""
+    def enforce(self, spec: MachineSpec) -> None:
+        """Read rows with the defaults of a spec, and let commands write only what it has."""
         state = self.definition.state
-        self.record = record
-        self.commands = CommandsInForce(self.definition, record)
-        self.schema = schema = self.definition.row_schema(record)
-        self.returned = Returned(self.definition, record)
+        self.spec = spec
+        self.commands = CommandsInForce(self.definition, spec)
+        self.schema = schema = self.definition.row_schema(spec)
+        self.returned = Returned(self.definition, spec)
         self._defaults = defaults = read_defaults(state, schema)
-        self._has_pending_arguments = has_pending_arguments(record)
+        self._has_pending_arguments = has_pending_arguments(spec)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)
         self._in_force = Workspace(state, schema, defaults, checks_reads=True, checks_writes=True)
         if self.decoded_limit is not None:
@@ -227,7 +227,7 @@ class Runner:
         return self._machine
 
     def read_command(self, call: bytes) -> Any:
-        """Decode a command under the record that is in force now; see `CommandsInForce.read`."""
+        """Decode a command under the spec that is in force now; see `CommandsInForce.read`."""
         return self.commands.read(call)
 
     def keep_checked(self, call: CheckedCall) -> None:
@@ -249,7 +249,7 @@ class Runner:
         """Encode the call of a timer or task as every member can read it; see `Definition.encode_call`."""
         # The copy has real containers in place of views.
         encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
-        is_migration = version > self.record.version  # That precedes its record.
+        is_migration = version > self.spec.version  # That precedes its spec.
         if is_migration:
             return self.commands.without_tags(encoded)
         return self.commands.defer(encoded, f"it {verb}s")
@@ -368,9 +368,9 @@ class Runner:
         if self.query_context is not None:
             # Before the first entry, a weak query sees the initial state, which no `prepare` has indexed.
             access = transaction.access
-            is_initial = access.is_query and not (access.rows.heads or self.record.is_of_machine)
+            is_initial = access.is_query and not (access.rows.heads or self.spec.is_of_machine)
             scanned = indexes.keys() if is_initial else ()
-            transaction.keep_indexes(IndexScope(indexes, self.record.version, scanned))
+            transaction.keep_indexes(IndexScope(indexes, self.spec.version, scanned))
         else:  # Without a group, no `prepare` builds them.
             transaction.keep_indexes(IndexScope(indexes, self._machine.version, indexes, indexes))
 
@@ -704,14 +704,14 @@ class Runner:
         """Return True if no hook has to run before a command or query of this version."""
         return ORIGIN not in self.rows.heads and self.rows.value(MIGRATED, 1) >= version
 
-    def row_check(self, rows: Rows, record: MachineRecord) -> RowCheck | None:
-        """Return the check of the large attributes that must precede a record, if there is one."""
-        return row_check_before(self.definition, self._previous(), rows, record)
+    def row_check(self, rows: Rows, spec: MachineSpec) -> RowCheck | None:
+        """Return the check of the large attributes that must precede a spec, if there is one."""
+        return row_check_before(self.definition, self._previous(), rows, spec)
 
     def prepare(
-        self, draft: Draft, context: ApplyContext, record: MachineRecord, budget: Budget
+        self, draft: Draft, context: ApplyContext, spec: MachineSpec, budget: Budget
     ) -> list[bytes]:
-        """Run the hooks that must precede a record, and return their effects in parts.
+        """Run the hooks that must precede a spec, and return their effects in parts.
 
         It is safe on a worker thread, and advances the draft. If a hook raises, so does this, and the draft
         must be dropped.
@@ -727,12 +727,12 @@ class Runner:
                 self._end(transaction)
 
         hooks = Hooks(self._machine, context, in_transaction, self.is_replica)
-        preparation = Preparation(self.definition, self._previous(), record, draft, hooks, budget)
+        preparation = Preparation(self.definition, self._previous(), spec, draft, hooks, budget)
         return split_effects(preparation.run(), budget)
 
     def _previous(self) -> InForce:
-        schema = self.schema or self.definition.row_schema(self.record)
-        return InForce(self.record, schema, self._defaults, self._in_force, self.commands)
+        schema = self.schema or self.definition.row_schema(self.spec)
+        return InForce(self.spec, schema, self._defaults, self._in_force, self.commands)
 
     def stage(self, part: bytes) -> None:
         """Apply a part from `prepare`, but show nothing of it before `commit_staged`."""

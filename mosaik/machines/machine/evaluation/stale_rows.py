@@ -27,7 +27,7 @@ def names_any(cell: Cell, texts: Iterable[bytes]) -> bool:
 
 
 def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
-    """Return the fields in force for which the next record has no default."""
+    """Return the fields in force for which the next spec has no default."""
     return {
         each.key
         for each in new.fields()

@@ -28,7 +28,7 @@ from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
 from mosaik.machines.machine.tasks.retry import with_jitter
 from mosaik.machines.machine.tasks.run import LiveRun, with_group
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.state_machine.protocol.calls import describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
@@ -64,7 +64,7 @@ class Execution:
         self.stopped: Final[asyncio.Future[FinishRun | FailRun]] = self._loop.create_future()
         self.error: BaseException | None = None
         self.differing_file = ""
-        self._sent_record: MachineRecord | None = None
+        self._sent_spec: MachineSpec | None = None
         self.before_call: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         self.is_on_thread = False
         self.cpu_seconds = 0.0
@@ -156,12 +156,12 @@ class Execution:
 
         async def make_call() -> Call:
             await self.before_call()
-            # The child does not know the record under which the stored call must be read.
+            # The child does not know the spec under which the stored call must be read.
             current = codec.encode(self._runner.read_command(call))
             return Call(with_group(self._run, None), current, group.node_name, active_context())
 
         async def answer(call: GroupCall) -> GroupReply:
-            return await self._group_calls.answer(call, group, self._new_record)
+            return await self._group_calls.answer(call, group, self._new_spec)
 
         reply = await self._pool.run(self.task.name, make_call, answer)
         if isinstance(reply, OtherRelease):
@@ -179,9 +179,9 @@ class Execution:
     def _group_calls(self) -> GroupCalls:
         return GroupCalls(self._runner.machine)
 
-    def _new_record(self) -> MachineRecord | None:
-        sent, self._sent_record = self._sent_record, self._runner.record
-        return None if sent is self._sent_record else self._sent_record
+    def _new_spec(self) -> MachineSpec | None:
+        sent, self._sent_spec = self._sent_spec, self._runner.spec
+        return None if sent is self._sent_spec else self._sent_spec
 
     async def _call_in_thread(self, function: Callable[[], object]) -> _Ending:
         endings = asyncio.Queue[_Ending]()

@@ -348,7 +348,7 @@ class Transaction:
         return True
 
     def kept_defaults(self) -> list[Change]:
-        """Return the changes that give each default its rows if it is large, or the record lacks it."""
+        """Return the changes that give each default its rows if it is large, or the spec lacks it."""
         changes: list[Change] = []
         for name in sorted(self._workspace.kept - self.access.rows.heads.keys()):
             with suppress(*UNSAVABLE):

@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-The leader runs it on a fork of the rows, after any `migrate`. Its changes and the next record take effect
+The leader runs it on a fork of the rows, after any `migrate`. Its changes and the next spec take effect
 together. It changes how values are stored, and never a value:
 
-1. A default that the next record does not carry over is written out wherever the rows leave it out.
+1. A default that the next spec does not carry over is written out wherever the rows leave it out.
 2. Retired attributes and fields are deleted.
 3. A dict or deque gets the options that its attribute now declares.
 4. A text or a dict is converted where its type has become a `StrEnum` or a `Table`, also before `migrate`.
@@ -274,7 +274,7 @@ def edited_containers(schema: RowSchema) -> set[str]:
 
 
 def replaced_defaults(schema: RowSchema, defaults: Defaults) -> set[str]:
-    """Name the attributes whose recorded default the next record cannot carry over."""
+    """Name the attributes whose recorded default the next spec cannot carry over."""
     edited = edited_containers(schema) | converted_attributes(schema.stored, schema.code)
     return {name for name in schema.defaults.attributes if name in edited or name in defaults.unfit}
 

@@ -18,7 +18,7 @@ from mosaik.groups.results import result_unreadable
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.processes.messages import GroupCall, GroupReply
 from mosaik.primitives.idempotency_key import IdempotencyKey, hash_key
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Applied, Index
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
@@ -50,7 +50,7 @@ class GroupCalls:
 
     def decode_reply(self, reply: GroupReply, request: object) -> Any:
         """Return the result of a command or query, or raise its error."""
-        self._outcomes.adopt(reply.record)
+        self._outcomes.adopt(reply.spec)
         if reply.is_error:
             raise self._decode_error(reply, request)
         (result,) = self._outcomes.decode_results([reply.outcome], [request])
@@ -77,16 +77,16 @@ class GroupCalls:
         return self._commands.check_command(payload)
 
     async def answer(
-        self, call: GroupCall, group: Any, new_record: Callable[[], MachineRecord | None]
+        self, call: GroupCall, group: Any, new_spec: Callable[[], MachineSpec | None]
     ) -> GroupReply:
-        """Make a child's call. ``new_record`` returns the record in force, unless the child has it."""
+        """Make a child's call. ``new_spec`` returns the spec in force, unless the child has it."""
         try:
             outcome, index = await self._call(call, group)
         except ResultUnavailable as error:
-            return GroupReply(str(error).encode(), True, Index(error.index), new_record())
+            return GroupReply(str(error).encode(), True, Index(error.index), new_spec())
         except Exception as error:  # noqa: BLE001 - the function gets it
-            return GroupReply(self._outcomes.encode_error(error), True, None, new_record())
-        return GroupReply(outcome, False, index, new_record())
+            return GroupReply(self._outcomes.encode_error(error), True, None, new_spec())
+        return GroupReply(outcome, False, index, new_spec())
 
     async def _call(self, call: GroupCall, group: Any) -> tuple[bytes, Index | None]:
         encode = self._outcomes.encode_result

@@ -14,7 +14,7 @@ from mosaik._util.code_files import Release
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.machines.machine.tasks.run import TaskRun
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Index
 from mosaik.state_machine.protocol.calls import describe_error, text_of
 from mosaik.state_machine.protocol.error_site import format_frames
@@ -67,13 +67,13 @@ class GroupReply(NamedTuple):
 
     Attributes:
         applied_at: The index of a command. With an error, ``outcome`` is the text of `ResultUnavailable`.
-        record: The one in force, unless an earlier reply in this run had it.
+        spec: The one in force, unless an earlier reply in this run had it.
     """
 
     outcome: bytes
     is_error: bool
     applied_at: Index | None
-    record: MachineRecord | None
+    spec: MachineSpec | None
 
 
 class OtherRelease(NamedTuple):

@@ -3,6 +3,6 @@
 * `kind` is what the runtime sees of it. It builds the parts below.
 * `leader/` runs commands, migrations and timers.
 * `executor` applies the logged effects, with the `migration_parts`.
-* `code` compares the class with the records in the log.
+* `code` compares the class with the specs in the log.
 * `applied_tasks` is what an operator sees of the tasks.
 """

@@ -9,7 +9,7 @@ its fields. Two rules keep an edit from changing one:
 * A writer names only the classes that the description has in that role, so the comparison sees every edit.
 * A reader fills a missing field only with the default that the log records for it. Any other gap is an error.
 
-A field is *pending* from the first member that has it until the record that puts it in force. No default is
+A field is *pending* from the first member that has it until the spec that puts it in force. No default is
 recorded yet, and a rollout must not stop the calls of new members. So the reader takes its own default, which
 is a constant. It is the one that will be recorded, unless the release is corrected before that.
 
@@ -17,5 +17,5 @@ A field that is *retired* is no longer written. Its header says so, and later th
 older code never takes it for a field that the writer did not have yet. Until the retirement is in
 force, a command waits if its result or one of its events would lack the field.
 
-Each record has its own `Returned`, which never changes.
+Each spec has its own `Returned`, which never changes.
 """

@@ -19,10 +19,10 @@ from mosaik.encoding.stored_names import stored_names
 from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.conversion import Converter
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.conversions import converts_returned, is_table
 from mosaik.schema.model import Type, class_tag
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 from mosaik.state_machine.values.classes import (
     ANY_VALUE,
     Classes,
@@ -51,20 +51,20 @@ def described_fields(cls: Any) -> tuple[RecordField, ...]:
 
 
 class Gaps:
-    """Judges the fields that this code has and a value lacks, while a record is in force.
+    """Judges the fields that this code has and a value lacks, while a spec is in force.
 
     Attributes:
         may_convert: Whether other code may have written text for a member, a dict for a table, or the
             reverse. Until then, no value is walked.
     """
 
-    def __init__(self, definition: Definition, record: MachineRecord) -> None:
+    def __init__(self, definition: Definition, spec: MachineSpec) -> None:
         self.tags: Final = definition.tags
-        #: The record, with the tags of this code.
-        self.schema: Final = definition.row_schema(record)
-        self._is_recorded: Final = read_record(record).schema is not None
-        self._exists: Final = record.is_of_machine
-        self._version: Final = record.version if self._exists else definition.version
+        #: The spec, with the tags of this code.
+        self.schema: Final = definition.row_schema(spec)
+        self._is_recorded: Final = contents_of(spec).schema is not None
+        self._exists: Final = spec.is_of_machine
+        self._version: Final = spec.version if self._exists else definition.version
         own = definition.description
         self._converter: Final = Converter(own, self.tags)
         self._returns_tables: Final = any(
@@ -83,7 +83,7 @@ class Gaps:
         )
 
     def notice(self, header: Header, *, is_declared: bool) -> None:
-        """Learn from the header of a value that its writer has converted a type, even before the record."""
+        """Learn from the header of a value that its writer has converted a type, even before the spec."""
         if not is_declared and _IS_TEXT in header.fields:
             self._converter.text_enums.add(header.name)
             self.may_convert = True
@@ -102,14 +102,14 @@ class Gaps:
         return field.retired == UNVERSIONED or field.retired <= self._version
 
     def is_in_force(self, cls: Any, field: RecordField) -> bool:
-        """Return True if the record has a field, so that other code may read it."""
+        """Return True if the spec has a field, so that other code may read it."""
         known = self.schema.in_force.classes.get(self.tags[cls])
         return bool(
             self._is_recorded and known and field.stored_name in (*known.fields, *known.private)
         )
 
     def recorded_default(self, cls: Any, field: RecordField) -> bytes:
-        """Return the tokens of a field's default, or no bytes if the record has none."""
+        """Return the tokens of a field's default, or no bytes if the spec has none."""
         return self.schema.defaults.fields.get(self.tags.get(cls, ""), {}).get(
             field.stored_name, b""
         )
@@ -147,7 +147,7 @@ class Gaps:
         return ""
 
     def is_member_in_force(self, member: Enum) -> bool:
-        """Return True if the record gives a member's value one of the names that it has in this code."""
+        """Return True if the spec gives a member's value one of the names that it has in this code."""
         cls = type(member)
         known = self.schema.in_force.classes.get(self.tags[cls])
         names = (name for name, each in cls.__members__.items() if each is member)

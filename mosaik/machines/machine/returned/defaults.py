@@ -1,4 +1,4 @@
-"""The defaults that a record keeps for the fields of results, events and rejections."""
+"""The defaults that a spec keeps for the fields of results, events and rejections."""
 
 from contextlib import suppress
 
@@ -8,15 +8,15 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.model import Role
 from mosaik.state_machine.values.copying import copy_value
 
 
 def returned_defaults(
-    definition: Definition, previous: MachineRecord, structure: MachineRecord
+    definition: Definition, previous: MachineSpec, structure: MachineSpec
 ) -> dict[tuple[str, str], bytes]:
-    """Return the defaults of the record after `previous`, by tag and stored name.
+    """Return the defaults of the spec after `previous`, by tag and stored name.
 
     A field gets one when it comes into force in a class that was in force already, and then keeps it. The
     classes that were and remain stored are left out, because their rows need the same defaults.

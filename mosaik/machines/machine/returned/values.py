@@ -1,4 +1,4 @@
-"""`Returned`: how one machine's code writes and reads what it returns, while one record is in force."""
+"""`Returned`: how one machine's code writes and reads what it returns, while one spec is in force."""
 
 import inspect
 from collections.abc import Callable, Iterable
@@ -18,7 +18,7 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.listed import spell_annotation
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
 from mosaik.machines.machine.returned.codec import ReturnedCodec
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.pack import Pack
 from mosaik.schema.model import ANY, NAMED, Container, Role, Type, tag_of
 from mosaik.state_machine.values.classes import declared_by
@@ -28,15 +28,15 @@ from mosaik.state_machine.values.unknown import Unknown, mark_literals
 
 
 class Returned:
-    """Builds each part when it is first needed, because a node that starts may pass many records."""
+    """Builds each part when it is first needed, because a node that starts may pass many specs."""
 
-    def __init__(self, definition: Definition, record: MachineRecord) -> None:
+    def __init__(self, definition: Definition, spec: MachineSpec) -> None:
         self._definition: Final = definition
-        self._record: Final = record
+        self._spec: Final = spec
 
     @cached_property
     def _gaps(self) -> Gaps:
-        return Gaps(self._definition, self._record)
+        return Gaps(self._definition, self._spec)
 
     def _codec(self, writable: set[str], advise: Callable[[Any], str]) -> ReturnedCodec:
         classes = ReturnedClasses(self._gaps, writable, advise)
@@ -87,7 +87,7 @@ class Returned:
 
     @cached_property
     def _retiring(self) -> dict[str, str]:
-        """A field that this code has retired and the record still has, by the tag of its class."""
+        """A field that this code has retired and the spec still has, by the tag of its class."""
         gaps = self._gaps
         return {
             tag: f"{cls.__name__}.{field.name}"
@@ -97,7 +97,7 @@ class Returned:
         }
 
     def _problems_of_calls(self, by_tag: dict[str, str]) -> dict[type, str]:
-        """Leave out the queries. A member answers those with its own code, whatever the record says."""
+        """Leave out the queries. A member answers those with its own code, whatever the spec says."""
         definition, found = self._definition, dict[type, str]()
         for cls, handler in definition.commands.items() if by_tag else ():
             call = definition.description.calls.get(handler.method.name)

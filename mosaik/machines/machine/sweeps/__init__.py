@@ -17,7 +17,7 @@ Commands go on meanwhile, and each kind of sweep has a rule for them:
 * A backfill goes by key. The places of a dict change, so there it follows a copy of the keys. In a
   table, it goes from the start of its range to the last key that the range had when the backfill was started.
 
-`store` has the rows of the sweeps, and `slices` runs them. `planning` says which sweeps a new record starts,
-and for which it waits. The check of the rows that precedes a record writes nothing, so it is no sweep; see
+`store` has the rows of the sweeps, and `slices` runs them. `planning` says which sweeps a new spec starts,
+and for which it waits. The check of the rows that precedes a spec writes nothing, so it is no sweep; see
 `evaluation.row_check`.
 """

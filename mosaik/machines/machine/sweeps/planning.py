@@ -1,4 +1,4 @@
-"""The sweeps that a new record starts and ends, and those for which it must wait."""
+"""The sweeps that a new spec starts and ends, and those for which it must wait."""
 
 from collections.abc import Container, Iterable, Mapping
 
@@ -19,11 +19,11 @@ from mosaik.machines.machine.sweeps.store import (
     own_key,
     sweeps_in,
 )
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.schema.conversions import new_tables
-from mosaik.schema.recorded import read_record, structure_of
+from mosaik.schema.spec import contents_of, structure_of
 
 
 def index_sweeps(
@@ -79,12 +79,12 @@ def end_index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> list[C
 
 
 def awaited_sweep(
-    definition: Definition, rows: Rows, old: MachineRecord, new: MachineRecord
+    definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> Sweep | None:
-    """Return a sweep that must end before one record replaces another, a stopped one if there is any.
+    """Return a sweep that must end before one spec replaces another, a stopped one if there is any.
 
-    A migration must not see half of a backfill, and a backfill may still need the values that a record
-    retires. One over a dict cannot go on over a table. Any record could declare a field again whose
+    A migration must not see half of a backfill, and a backfill may still need the values that a spec
+    retires. One over a dict cannot go on over a table. Any spec could declare a field again whose
     values are only half deleted.
     """
     if not count_sweeps(rows) or structure_of(old) == structure_of(new):
@@ -102,9 +102,9 @@ def awaited_sweep(
 
 
 def require_no_backfill_of_retired(
-    definition: Definition, rows: Rows, old: MachineRecord, new: MachineRecord
+    definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> None:
-    """Refuse a record that deletes values, if its own migration has started a backfill."""
+    """Refuse a spec that deletes values, if its own migration has started a backfill."""
     for _, sweep in sweeps_in(rows):
         if sweep.kind is SweepKind.BACKFILL and (part := _retired_part(definition, old, new)):
             raise RowDoesNotFit(
@@ -113,8 +113,8 @@ def require_no_backfill_of_retired(
             )
 
 
-def _retired_part(definition: Definition, old: MachineRecord, new: MachineRecord) -> str:
-    """Name a field or an attribute whose values the new record deletes, or return ""."""
+def _retired_part(definition: Definition, old: MachineSpec, new: MachineSpec) -> str:
+    """Name a field or an attribute whose values the new spec deletes, or return ""."""
     if structure_of(old) == structure_of(new):
         return ""
     schema, drops = definition.row_schema(old), definition.drops(new.version)
@@ -128,15 +128,15 @@ def _retired_part(definition: Definition, old: MachineRecord, new: MachineRecord
     return ""
 
 
-def describe_lost_mark(definition: Definition, record: MachineRecord, stored: Iterable[str]) -> str:
+def describe_lost_mark(definition: Definition, spec: MachineSpec, stored: Iterable[str]) -> str:
     """Name a field that is being deleted, and that this code does not retire. Otherwise return "".
 
     `stored` is the result of `MachineCode.stored_names`.
     """
-    recorded = read_record(record).schema
+    recorded = contents_of(spec).schema
     if recorded is None or not any(it.startswith(own_key(SweepKind.DELETION, "")) for it in stored):
         return ""
-    schema = definition.row_schema(record)
+    schema = definition.row_schema(spec)
     marked = {
         (schema.recorded_tags.get(each.tag, each.tag), each.field.stored_name)
         for each in schema.fields()

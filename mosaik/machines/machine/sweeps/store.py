@@ -13,7 +13,7 @@ SWEEPS: Final = "@sweeps"
 KEYS_PREFIX: Final = "@keys "
 #: The rows of a sweep's first slice.
 FIRST_LIMIT: Final = 32
-#: An attribute up to this size is handled in one step, together with the record that needs it.
+#: An attribute up to this size is handled in one step, together with the spec that needs it.
 _SMALL_ROWS: Final = 500
 _SMALL_BYTES: Final = 256 << 10
 

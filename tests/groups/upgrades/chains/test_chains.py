@@ -18,7 +18,7 @@ from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.machine.replication.recording import _without_unused
+from mosaik.machines.machine.replication.spec_builder import _without_unused
 from mosaik.schema.compare import _Comparison
 from mosaik.schema.verdicts import judge
 from tests.groups.upgrades.chains.chain import run_chain
@@ -69,13 +69,13 @@ def test_every_kind_of_edit_is_drawn() -> None:
 #: Each bug, the kind of chain and the first seed that are tried, and what the failure must say.
 BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
     "an addition is recorded before every member has it": (
-        edits(Activation._due_record, "rollout.is_unanimous", "True"),
+        edits(Activation._due_spec, "rollout.is_unanimous", "True"),
         run_chain,
         32,
         "too early|has stopped",
     ),
     "a new default is not recorded before the first command": (
-        edits(RowsCode.amended, "return self._amended(", "return record or self._amended("),
+        edits(RowsCode.amended, "return self._amended(", "return spec or self._amended("),
         run_harness_chain,
         32,
         "has changed|too early",

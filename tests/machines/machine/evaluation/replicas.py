@@ -11,7 +11,7 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.rows.store import Rows
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Cursor
 
 CONTEXT: Final = ApplyContext(Cursor(1, 1), 0, bytes(32))
@@ -79,7 +79,7 @@ class Replicas:
 
     def prepare(self, body: Body) -> list[bytes]:
         Scripted.bodies["migrate"] = body
-        return self.runner.prepare(self.runner.fork(), CONTEXT, MachineRecord(2), self.budget)
+        return self.runner.prepare(self.runner.fork(), CONTEXT, MachineSpec(2), self.budget)
 
     def restore(self, source: "Replicas") -> None:
         self.machine.restore([*source.machine.snapshot()])

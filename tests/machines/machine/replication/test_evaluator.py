@@ -27,7 +27,7 @@ from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.session_header import SessionId, stamp, with_effects
 from mosaik.storage.page_file import UnreadablePage
 from tests.planting import Change, edits, returns, skips
@@ -131,8 +131,8 @@ class Leader:
         self.commit()
 
     def upgrade(self) -> None:
-        record = self.applier.code.successor(self.applier.machine_record, 2)
-        self.evaluator.upgrade(2, machine_record_codec.encode(record), Mock(), lambda: True)
+        spec = self.applier.code.successor(self.applier.machine_spec, 2)
+        self.evaluator.upgrade(2, machine_spec_codec.encode(spec), Mock(), lambda: True)
 
     def step(self, count: int = 1, now: float = 0) -> None:
         for _ in range(count):

@@ -50,9 +50,9 @@ def _shown(values: Any) -> str:
     return f"{values[0]!r} {values[1]!r} {values[2].kind!r}"
 
 
-def _read(writer: Any, reader: Any, record: Any) -> Any:
+def _read(writer: Any, reader: Any, spec: Any) -> Any:
     returned: Any = [internals_of(each()).returned for each in (writer, reader)]
-    writing, reading = (each(record) for each in returned)
+    writing, reading = (each(spec) for each in returned)
     result, event, rejection = names_of(writer)["values"]()
     return (
         reading.read_result(writing.logged.encode(result), reader.sell()),
@@ -64,7 +64,7 @@ def _read(writer: Any, reader: Any, record: Any) -> Any:
 def _check(writer: Any, reader: Any, *, rollout: bool) -> None:
     harness: Any = MachineHarness(OLD)
     harness.restart(NEW, rollout=rollout)
-    seen = _read(writer, reader, harness.machine._mosaik_runner.record)
+    seen = _read(writer, reader, harness.machine._mosaik_runner.spec)
     assert _shown(seen) == _shown(names_of(reader)["values"]())
 
 
@@ -87,7 +87,7 @@ def test_planted_reader_without_conversion_gets_other_types(
 def test_member_that_is_no_text_stays_unknown() -> None:
     edits = ("(StrEnum)", "(Enum)"), ("str, str, dict", "str | Kind, Kind, dict")
     harness: Any = MachineHarness(OLD)
-    seen = _read(release(*edits, source=SOURCE), OLD, harness.machine._mosaik_runner.record)
+    seen = _read(release(*edits, source=SOURCE), OLD, harness.machine._mosaik_runner.spec)
     assert type(seen[0][0]) is Unknown
 
 

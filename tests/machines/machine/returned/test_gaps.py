@@ -51,7 +51,7 @@ class Group:
     def read(self, release: int, reader: list[Edit]) -> tuple[object, object]:
         """Return the fields that a client with some code sees, or why it sees none."""
         returned: Any = internals_of(shop(*reader)()).returned
-        codec = returned(self.harness.machine._mosaik_runner.record).codec
+        codec = returned(self.harness.machine._mosaik_runner.spec).codec
         result, rejection = self.written[release]
         error = codec.read(rejection)
         assert error.args == ("too much",)

@@ -10,7 +10,7 @@ from mosaik.groups.runtime.machine.replay.repeats import RepeatFilter
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.state_machine.protocol.state_machine import Timers
 
 
@@ -38,7 +38,7 @@ class ReplayLeader:
     def on_client_commands(self) -> None:
         pass
 
-    def prepare_for(self, record: MachineRecord) -> None:
+    def prepare_for(self, spec: MachineSpec) -> None:
         return None
 
     def sweeps(self) -> list[SweepReport]:
@@ -49,7 +49,7 @@ class ReplayLeader:
             if isinstance(reply, Refused):
                 upgrade.on_refused()
 
-        self._port.push(Submit(self._port.expect(on_reply), [upgrade.record], EntryKind.VERSION))
+        self._port.push(Submit(self._port.expect(on_reply), [upgrade.spec], EntryKind.VERSION))
 
     def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
         return None  # A command is valid at any position.

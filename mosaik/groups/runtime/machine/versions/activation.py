@@ -18,7 +18,7 @@ The group's `protocol` version is recorded by the same entries, under the same r
 `Machine` that need no version. Those have no order, so all members must declare the same; see `Rollout`.
 Only the defaults that `MachineCode.amended` adds need no other member.
 
-**Obstacles.** A record of a `Machine` may have to wait for work on its rows. Commands go on meanwhile, as
+**Obstacles.** A spec of a `Machine` may have to wait for work on its rows. Commands go on meanwhile, as
 they do while a member is missing.
 
 **Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
@@ -66,10 +66,10 @@ from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
-from mosaik.schema.recorded import read_record, structure_of
+from mosaik.schema.spec import contents_of, structure_of
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.error_site import is_unexpected
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -167,12 +167,12 @@ class VersionGate:
 
 
 class _Proposal(NamedTuple):
-    """A record that this node has proposed as the leader of a term, to replace ``previous``."""
+    """A spec that this node has proposed as the leader of a term, to replace ``previous``."""
 
     cluster_id: bytes
     term: int
-    previous: MachineRecord
-    record: MachineRecord
+    previous: MachineSpec
+    spec: MachineSpec
     is_requested: bool
 
 
@@ -199,16 +199,16 @@ class Activation:
         self._proposal: _Proposal | None = None
         self._proposed_at = 0.0
         self._was_refused = False
-        #: What the due record waits for at this leader, and whether it is due because of a request.
+        #: What the due spec waits for at this leader, and whether it is due because of a request.
         self.obstacle: Obstacle | None = None
         self._is_awaited = False
         self._failure: tuple[MigrationFailure, _Proposal] | None = None
         self._seen_calls: deque[bytes] = deque(maxlen=_MAX_CALLS)
         self.replies: Final[dict[bytes, UpgradeReply | None]] = {}
         """The reply since each call's last `request_upgrade`. The caller removes its entry."""
-        #: What `initial_record` has chosen from last, and its result.
+        #: What `initial_spec` has chosen from last, and its result.
         self._initial: tuple[object, bytes] = (None, b"")
-        self._seen_record = applier.machine_record
+        self._seen_spec = applier.machine_spec
         self._has_checked_state = False
         self._logged_conflict = ""
 
@@ -218,18 +218,18 @@ class Activation:
         if self._failure is None:
             return None
         failure, proposal = self._failure
-        is_same = structure_of(proposal.previous) == structure_of(self._applier.machine_record)
+        is_same = structure_of(proposal.previous) == structure_of(self._applier.machine_spec)
         return failure if is_same else None
 
     def describe_failure(self, view: View) -> str:
-        """Say why the leader's last attempt to put a record in force has failed, or return ""."""
+        """Say why the leader's last attempt to put a spec in force has failed, or return ""."""
         if view.leader and (bond := self._bonds.get(view.leader.peer)) is not None:
             return bond.peer_failure
         return self.failure.summary if self.failure else ""
 
     def _pending(self, view: View) -> _Proposal | None:
         proposal = self._proposal
-        if proposal is None or proposal.previous != self._applier.machine_record:
+        if proposal is None or proposal.previous != self._applier.machine_spec:
             return None
         is_own = (proposal.cluster_id, proposal.term) == (view.cluster_id, view.term)
         return proposal if view.is_leader and is_own else None
@@ -237,25 +237,25 @@ class Activation:
     def pending_version(self, view: View) -> int | None:
         """Return the version that this node is putting in force as the leader."""
         proposal = self._pending(view)
-        version = proposal.record.version if proposal else 0
+        version = proposal.spec.version if proposal else 0
         return version if version > self._applier.version else None
 
     def pending_seconds(self, view: View) -> float:
-        """Return for how long this node has been putting a record in force as the leader, or 0."""
+        """Return for how long this node has been putting a spec in force as the leader, or 0."""
         return time.monotonic() - self._proposed_at if self._pending(view) else 0.0
 
-    def initial_record(self) -> bytes:
-        """Return the record for a new cluster: the newest versions that all bonded peers implement."""
+    def initial_spec(self) -> bytes:
+        """Return the spec for a new cluster: the newest versions that all bonded peers implement."""
         bonds = [bond for bond in self._bonds if not bond.awaits_declaration]
         version = min([self._code.version, *(bond.machine.version for bond in bonds)])
         protocol = self.protocol.common_to(bonds)
         declared = [bond.declaration for bond in bonds if bond.declaration is not None]
         if (choice := (version, protocol, declared)) != self._initial[0]:
-            record = replace(self._first_record(version, declared), protocol=protocol)
-            self._initial = choice, machine_record_codec.encode(record)
+            spec = replace(self._first_spec(version, declared), protocol=protocol)
+            self._initial = choice, machine_spec_codec.encode(spec)
         return self._initial[1]
 
-    def _first_record(self, version: int, declared: list[MachineRecord]) -> MachineRecord:
+    def _first_spec(self, version: int, declared: list[MachineSpec]) -> MachineSpec:
         """A group may start during a rollout. Older code could not join it with this code's schema."""
         code = self._code
         if code.declaration is None:
@@ -265,7 +265,7 @@ class Activation:
         candidates = [each for each in (code.declaration, *declared) if each.version == version]
         if not candidates:
             return code.successor(None, version)
-        # If none fits, this node stops. Its own record of that version would not limit what it stores.
+        # If none fits, this node stops. Its own spec of that version would not limit what it stores.
         fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
         return max(
             fitting or candidates,
@@ -275,10 +275,10 @@ class Activation:
     def _status(self) -> tuple[bytes, int]:
         """Return the cluster id, if its log confirms this node's schema, and the version in force."""
         view, applier, code = self._port.view, self._applier, self._code
-        record = applier.machine_record
-        if view is None or applier.mismatch or not code.describes(record):
+        spec = applier.machine_spec
+        if view is None or applier.mismatch or not code.describes(spec):
             return b"", applier.version
-        is_same = record.schema == code.schemas[record.version - 1] and not code.has_changes(record)
+        is_same = spec.schema == code.schemas[spec.version - 1] and not code.has_changes(spec)
         return view.cluster_id if is_same or code.declaration is None else b"", applier.version
 
     def require_compatible(self, view: View) -> None:
@@ -290,7 +290,7 @@ class Activation:
             # Only at the start: a leader with other code must not be able to stop this node.
             if not self._has_checked_state and not applier.is_suspended:
                 self._has_checked_state = True
-                self._code.require_state(applier.machine_record)
+                self._code.require_state(applier.machine_spec)
         if view.cluster_id:
             self.schemas.require_agreement(view.cluster_id)
             return
@@ -305,15 +305,15 @@ class Activation:
                 raise mismatch
 
     def on_applied(self, first: int) -> None:
-        """Act at once if the entries from ``first`` on hold a record, or complete the catch-up.
+        """Act at once if the entries from ``first`` on hold a spec, or complete the catch-up.
 
         The node then neither comes online nor runs a command with a schema that is about to change.
         """
         view, applier = self._port.view, self._applier
-        seen, self._seen_record = self._seen_record, applier.machine_record
+        seen, self._seen_spec = self._seen_spec, applier.machine_spec
         if view is None:
             return
-        if seen is not self._seen_record or first <= view.catch_up_index <= applier.applied:
+        if seen is not self._seen_spec or first <= view.catch_up_index <= applier.applied:
             self.require_compatible(view)
             self.poll()
 
@@ -330,20 +330,18 @@ class Activation:
 
     def rollout(self, view: View) -> Rollout:
         """Return the schemas that the members' code declares, as far as they are connected."""
-        declared: dict[PeerId, MachineRecord | None] = {}
+        declared: dict[PeerId, MachineSpec | None] = {}
         for peer, info in self.members(view).items():
             if info is not None:
                 bond = self._bonds.get(peer)
                 declared[peer] = bond.declaration if bond else self._code.declaration
-        return Rollout(self._code, self._applier.machine_record, declared)
+        return Rollout(self._code, self._applier.machine_spec, declared)
 
     def pending_changes(self) -> list[SchemaChange]:
-        """Return the changes of this node's code that wait for a record."""
-        code, record = self._code, self._applier.machine_record
-        is_ahead = code.describes(record) and (
-            code.version > record.version or code.has_changes(record)
-        )
-        changes = code.compare(record) if is_ahead and code.declaration is not None else []
+        """Return the changes of this node's code that wait for a spec."""
+        code, spec = self._code, self._applier.machine_spec
+        is_ahead = code.describes(spec) and (code.version > spec.version or code.has_changes(spec))
+        changes = code.compare(spec) if is_ahead and code.declaration is not None else []
         return [each for each in changes if each.verdict is not Verdict.FREE or each.subject]
 
     def target(self, view: View) -> int:
@@ -370,8 +368,8 @@ class Activation:
 
     def has_reached(self, version: int) -> bool:
         """Return True if a version is in force, with all that this node's code adds to it."""
-        record = self._applier.machine_record
-        return record.version >= version and not self._code.has_changes(record)
+        spec = self._applier.machine_spec
+        return spec.version >= version and not self._code.has_changes(spec)
 
     def is_expected(self, view: View) -> bool:
         """Return True if this code's changes need no operator, but at most the members' restarts."""
@@ -383,7 +381,7 @@ class Activation:
         return self._is_awaited or all(each.auto_upgrade for each in bonded)
 
     def is_current(self, view: View) -> bool:
-        """Return True if this node leads, and no record that it has not applied can be in its log."""
+        """Return True if this node leads, and no spec that it has not applied can be in its log."""
         is_caught_up = 0 < view.catch_up_index <= self._applier.applied
         is_running = view.is_leader and view.bootstrapped and self._applier.is_readable
         return is_running and is_caught_up and self._pending(view) is None
@@ -441,53 +439,51 @@ class Activation:
         return UpgradeReply(call, self._applier.version, is_underway, refusal)
 
     def poll(self, *, is_requested: bool = False) -> None:
-        """At the leader, append a record if one is due. A request overrides ``auto_upgrade``."""
+        """At the leader, append a spec if one is due. A request overrides ``auto_upgrade``."""
         view, was_refused, self._was_refused = self._port.view, self._was_refused, False
         if view is None or not view.is_leader:
             self.obstacle, self._is_awaited = None, False
         # Leave a retry to a later turn, or a leadership transfer would refuse it in a busy loop.
         if view is not None and not was_refused and self.is_current(view):
-            previous = self._applier.machine_record
+            previous = self._applier.machine_spec
             is_requested = is_requested or self._is_awaited
-            record = self._next_record(view, is_requested=is_requested)
+            spec = self._next_spec(view, is_requested=is_requested)
             self._is_awaited = is_requested and not (
                 self.obstacle is None or self.obstacle.needs_operator
             )
-            has_failed = self._failure is not None and self._failure[1].record == record
-            if record != previous and not has_failed:
-                self._propose(_Proposal(view.cluster_id, view.term, previous, record, is_requested))
+            has_failed = self._failure is not None and self._failure[1].spec == spec
+            if spec != previous and not has_failed:
+                self._propose(_Proposal(view.cluster_id, view.term, previous, spec, is_requested))
         self._hold_until_recorded()
         announce(self.failure, self._bonds)
 
-    def _next_record(self, view: View, *, is_requested: bool) -> MachineRecord:
-        """Return the due record, or the one under which commands can go on while that has to wait."""
-        record = self._due_record(view, is_requested=is_requested)
-        self.obstacle = self._leader.prepare_for(record)
-        return self._code.amended(self._applier.machine_record) if self.obstacle else record
+    def _next_spec(self, view: View, *, is_requested: bool) -> MachineSpec:
+        """Return the due spec, or the one under which commands can go on while that has to wait."""
+        spec = self._due_spec(view, is_requested=is_requested)
+        self.obstacle = self._leader.prepare_for(spec)
+        return self._code.amended(self._applier.machine_spec) if self.obstacle else spec
 
-    def _due_record(self, view: View, *, is_requested: bool) -> MachineRecord:
-        """Return the record that should be in force. It may be the one that is."""
-        code, record = self._code, self._applier.machine_record
-        is_complete = not code.can_complete(record)
-        is_newest = record.version == code.version and not code.has_changes(record)
+    def _due_spec(self, view: View, *, is_requested: bool) -> MachineSpec:
+        """Return the spec that should be in force. It may be the one that is."""
+        code, spec = self._code, self._applier.machine_spec
+        is_complete = not code.can_complete(spec)
+        is_newest = spec.version == code.version and not code.has_changes(spec)
         members = self.members(view).values()
         bonded = [info for info in members if info is not None]
         is_settled = is_complete and is_newest and self.protocol.is_newest
         if is_settled or len(bonded) < len(members):
-            return code.amended(record)
+            return code.amended(spec)
         rollout = self.rollout(view)
         self._log_conflict(rollout.describe_conflict())
         is_wanted = is_requested or (not self.failure and all(it.auto_upgrade for it in bonded))
-        version = (
-            max(record.version, min(it.version for it in bonded)) if is_wanted else record.version
-        )
-        adds = is_wanted and code.has_changes(record)
-        if rollout.is_unanimous and (version > record.version or adds or not is_complete):
-            record = code.successor(record, version)
+        version = max(spec.version, min(it.version for it in bonded)) if is_wanted else spec.version
+        adds = is_wanted and code.has_changes(spec)
+        if rollout.is_unanimous and (version > spec.version or adds or not is_complete):
+            spec = code.successor(spec, version)
         else:
-            # Code of a later version could not rebuild all that the record in force holds.
-            record = code.amended(record)
-        return replace(record, protocol=self.protocol.to_record())
+            # Code of a later version could not rebuild all that the spec in force holds.
+            spec = code.amended(spec)
+        return replace(spec, protocol=self.protocol.to_record())
 
     def _log_conflict(self, conflict: str) -> None:
         if conflict and conflict != self._logged_conflict:
@@ -500,7 +496,7 @@ class Activation:
         self._proposal = proposal
         self._proposed_at = time.monotonic()
         try:
-            encoded = machine_record_codec.encode(proposal.record)
+            encoded = machine_spec_codec.encode(proposal.spec)
         except FrameTooLarge as cause:
             error = ApplyError(
                 f"the schema and its defaults are too large for the log: {cause}", index=0
@@ -509,22 +505,22 @@ class Activation:
             self._on_migration_failed(error)
             return
         callbacks = self._on_refused, self._on_migration_failed, self._confirm
-        self._leader.upgrade(Upgrade(proposal.record.version, encoded, *callbacks))
+        self._leader.upgrade(Upgrade(proposal.spec.version, encoded, *callbacks))
 
     def _hold_until_recorded(self) -> None:
         """Only for additions: a migration to another version may take long, and queries go on meanwhile."""
         view = self._port.view
         proposal = None if view is None else self._pending(view)
         is_same_version = (
-            proposal is not None and proposal.record.version == proposal.previous.version
+            proposal is not None and proposal.spec.version == proposal.previous.version
         )
-        is_adding = is_same_version and self._code.has_changes(self._applier.machine_record)
+        is_adding = is_same_version and self._code.has_changes(self._applier.machine_spec)
         self._port.publisher.hold(is_held=is_adding)
 
     def _on_migration_failed(self, error: ApplyError) -> None:
         proposal, self._proposal = self._proposal, None
         assert proposal is not None
-        self._failure = MigrationFailure.of(proposal.record.version, error), proposal
+        self._failure = MigrationFailure.of(proposal.spec.version, error), proposal
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
         log.error(
             message,
@@ -536,14 +532,14 @@ class Activation:
         self.poll()  # The defaults of this code must still precede its first command.
 
     def _confirm(self) -> bool:
-        """Return True if the members still allow the proposed record. Otherwise withdraw that."""
+        """Return True if the members still allow the proposed spec. Otherwise withdraw that."""
         view, proposal = self._port.view, self._proposal
         assert view is not None
         assert proposal is not None
-        if self._next_record(view, is_requested=proposal.is_requested) == proposal.record:
+        if self._next_spec(view, is_requested=proposal.is_requested) == proposal.spec:
             return True
         self._proposal = None
-        if (version := proposal.record.version) > self._applier.version and not self.obstacle:
+        if (version := proposal.spec.version) > self._applier.version and not self.obstacle:
             members = self.members(view).items()
             lagging = [peer.short for peer, it in members if it is None or it.version < version]
             message = (
@@ -558,11 +554,11 @@ class Activation:
         self._was_refused = True
 
 
-def _rank_unmarked(record: MachineRecord, code: MachineCode) -> tuple[int, bool]:
-    """Rank a record higher if it lacks tags of this code, or retires nothing. Older code may need that."""
-    schema = read_record(record).schema
+def _rank_unmarked(spec: MachineSpec, code: MachineCode) -> tuple[int, bool]:
+    """Rank a spec higher if it lacks tags of this code, or retires nothing. Older code may need that."""
+    schema = contents_of(spec).schema
     retires_nothing = schema is None or schema == schema.without_retired()
-    return code.count_unknown_tags(record), retires_nothing
+    return code.count_unknown_tags(spec), retires_nothing
 
 
 def _count_additions(changes: list[SchemaChange]) -> tuple[int, int]:

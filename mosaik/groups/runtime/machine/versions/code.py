@@ -1,4 +1,4 @@
-"""The versions that this node's code implements, and their comparison with the log's records."""
+"""The versions that this node's code implements, and their comparison with the log's specs."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,16 +16,16 @@ from mosaik.errors import (
 )
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.primitives.machine_record import (
+from mosaik.primitives.machine_spec import (
     MAX_MACHINE_VERSION,
-    MachineRecord,
+    MachineSpec,
     Schema,
     describe_difference,
-    machine_record_codec,
-    machine_record_of,
+    machine_spec_codec,
+    machine_spec_of,
 )
 from mosaik.schema.change import SchemaChange, addition, needs_mark
-from mosaik.schema.recorded import require_well_formed
+from mosaik.schema.spec import require_well_formed
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 
@@ -66,48 +66,46 @@ class MachineCode:
         ]
         for version in versions:
             try:
-                record = replace(self.record(version), protocol=SUPPORTED.highest)
-                require_well_formed(
-                    machine_record_codec.decode(machine_record_codec.encode(record))
-                )
+                spec = replace(self.spec(version), protocol=SUPPORTED.highest)
+                require_well_formed(machine_spec_codec.decode(machine_spec_codec.encode(spec)))
             except CodecError as error:
                 raise ConfigError(
                     f"the schema of version {version} of {self._name} cannot be recorded in the log: "
                     f"{error}. Declare fewer classes and calls, or divide them among several machines"
                 ) from error
 
-    def record(self, version: int) -> MachineRecord:
+    def spec(self, version: int) -> MachineSpec:
         """Return the schema of a version, without any default."""
-        return MachineRecord(version, self._signature, self.schemas[version - 1])
+        return MachineSpec(version, self._signature, self.schemas[version - 1])
 
-    def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
-        """Return the record that puts this code's schema of a version in force, or starts a group with it."""
-        return self.record(version)
+    def successor(self, previous: MachineSpec | None, version: int) -> MachineSpec:
+        """Return the spec that puts this code's schema of a version in force, or starts a group with it."""
+        return self.spec(version)
 
-    def amended(self, record: MachineRecord) -> MachineRecord:
-        """Return the record in force with the defaults that it lacks. Every member can apply that."""
-        return record
+    def amended(self, spec: MachineSpec) -> MachineSpec:
+        """Return the spec in force with the defaults that it lacks. Every member can apply that."""
+        return spec
 
-    def has_changes(self, record: MachineRecord) -> bool:
+    def has_changes(self, spec: MachineSpec) -> bool:
         """Return True if this code has changes to record, although its version is in force."""
         return False
 
     @property
-    def declaration(self) -> MachineRecord | None:
-        """The record with which this code would start a group, if peers may have another schema."""
+    def declaration(self) -> MachineSpec | None:
+        """The spec with which this code would start a group, if peers may have another schema."""
         return None
 
-    def count_unknown_tags(self, record: MachineRecord) -> int:
-        """Return how many classes have a tag in this code's calls, and none in a record's."""
+    def count_unknown_tags(self, spec: MachineSpec) -> int:
+        """Return how many classes have a tag in this code's calls, and none in a spec's."""
         return 0
 
-    def describes(self, record: MachineRecord) -> bool:
-        """Return True if the record has a schema, and it is not that of a machine before a rebind."""
-        return record.signature == self._signature and bool(record.schema or record.is_of_machine)
+    def describes(self, spec: MachineSpec) -> bool:
+        """Return True if the spec has a schema, and it is not that of a machine before a rebind."""
+        return spec.signature == self._signature and bool(spec.schema or spec.is_of_machine)
 
-    def can_complete(self, record: MachineRecord) -> bool:
-        """Return True if a record lacks a schema that this code can supply."""
-        return not self.describes(record) and bool(self.schemas[record.version - 1])
+    def can_complete(self, spec: MachineSpec) -> bool:
+        """Return True if a spec lacks a schema that this code can supply."""
+        return not self.describes(spec) and bool(self.schemas[spec.version - 1])
 
     def require_version(self, version: int, where: str) -> None:
         """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""
@@ -118,38 +116,38 @@ class MachineCode:
                 f"{version} or later. Its data is intact"
             )
 
-    def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
-        """Raise `GroupMismatch` unless this code fits a record.
+    def require(self, spec: MachineSpec, where: str) -> GroupMismatch | None:
+        """Raise `GroupMismatch` unless this code fits a spec.
 
-        A difference that a later record may resolve is returned instead. It counts only if none follows.
+        A difference that a later spec may resolve is returned instead. It counts only if none follows.
         """
-        self.require_version(record.version, where)
-        if self.describes(record) and record.is_of_machine:
+        self.require_version(spec.version, where)
+        if self.describes(spec) and spec.is_of_machine:
             raise GroupMismatch(
                 f"a Machine has recorded the schema {where}, but {self._name} is a plain StateMachine "
                 "with the same signature. Start the node with the earlier class"
             )
-        schema = self.schemas[record.version - 1]
-        if self.describes(record) and schema and record.schema != schema:
-            difference = describe_difference(schema, record.schema, where)
-            raise GroupMismatch.at(record.version, difference)
+        schema = self.schemas[spec.version - 1]
+        if self.describes(spec) and schema and spec.schema != schema:
+            difference = describe_difference(schema, spec.schema, where)
+            raise GroupMismatch.at(spec.version, difference)
         return None
 
-    def compare(self, record: MachineRecord) -> list[SchemaChange]:
-        """Return how this code differs from a record. `require` refuses it if a change needs a mark."""
+    def compare(self, spec: MachineSpec) -> list[SchemaChange]:
+        """Return how this code differs from a spec. `require` refuses it if a change needs a mark."""
         try:
-            self.require(record, "in the log")
+            self.require(spec, "in the log")
         except GroupMismatch as error:
             text, _, advice = str(error).partition(". ")
             return [needs_mark(text, advice)]
-        return [addition(f"version {self.version}")] if self.version > record.version else []
+        return [addition(f"version {self.version}")] if self.version > spec.version else []
 
-    def is_established(self, call: object, record: MachineRecord) -> bool:
+    def is_established(self, call: object, spec: MachineSpec) -> bool:
         """Return False for a command or query that the latest release has added."""
         return False
 
-    def search_rows(self, record: MachineRecord, code: MachineRecord | None) -> RowSearch | None:
-        """Return a search of the rows under the record in force, or None if the machine has no rows.
+    def search_rows(self, spec: MachineSpec, code: MachineSpec | None) -> RowSearch | None:
+        """Return a search of the rows under the spec in force, or None if the machine has no rows.
 
         ``code`` is the `declaration` of the code that should read them, or None for this node's.
         """
@@ -159,11 +157,11 @@ class MachineCode:
         """Return the names that have rows, and of running deletions. `require_state` judges code by them."""
         return []
 
-    def require_state(self, record: MachineRecord) -> None:
+    def require_state(self, spec: MachineSpec) -> None:
         """Raise `GroupMismatch` if the state, which is up to date, needs something that this code lacks."""
 
-    def enforce(self, record: MachineRecord) -> None:
-        """Read and write the state as the record that is now in force says, if the machine can."""
+    def enforce(self, spec: MachineSpec) -> None:
+        """Read and write the state as the spec that is now in force says, if the machine can."""
 
     def migrate(self, old: int, new: int, index: int) -> None:
         for version in range(old + 1, new + 1):
@@ -191,11 +189,11 @@ class MachineCode:
         )
 
 
-async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
-    """Check the record from which the replay starts: the snapshot's, or else the first in the log.
+async def require_stored_spec(code: MachineCode, opened: OpenedLog) -> None:
+    """Check the spec from which the replay starts: the snapshot's, or else the first in the log.
 
-    The replay checks every record. But a node may lead and append commands before it has replayed
-    anything, and those must not be in a changed schema. Commands that need a later record wait for it.
+    The replay checks every spec. But a node may lead and append commands before it has replayed
+    anything, and those must not be in a changed schema. Commands that need a later spec wait for it.
     """
     recovered = opened.recovered
     index = recovered.hard_state.bootstrapped
@@ -204,5 +202,5 @@ async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
     elif 0 < index <= recovered.last_id.index:
         with suppress(CorruptEntry):  # The replay finds it too, and has it repaired.
             entry = await opened.call(lambda: opened.storage.get(index))
-            if entry is not None and (record := machine_record_of(entry)) is not None:
-                code.require(record, "in this node's log")
+            if entry is not None and (spec := machine_spec_of(entry)) is not None:
+                code.require(spec, "in this node's log")

@@ -30,7 +30,7 @@ from mosaik.groups.runtime.machine.kind import Hindrance, Leader
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.fitness import Fitness
 from mosaik.groups.runtime.port import CorePort
-from mosaik.schema.recorded import structure_of
+from mosaik.schema.spec import structure_of
 from mosaik.state_machine.protocol.calls import text_of
 
 _MAX_REASON: Final = 300
@@ -46,7 +46,7 @@ def lacking_addition(applier: Applier, call: object, error: BaseException) -> Hi
     """Return the hindrance if a command or query that is not new has failed for an addition."""
     if not isinstance(error, AdditionNotInForce) or error.is_retired:
         return None
-    if not applier.code.is_established(call, applier.machine_record):
+    if not applier.code.is_established(call, applier.machine_spec):
         return None
     return Hindrance(text_of(error).removeprefix("not applied: ").partition(". ")[0])
 
@@ -88,7 +88,7 @@ class Deferrals:
         if not self.query_reason:
             self._first_attempt, self.have_queries_failed = now, False
         self._last_attempt = now
-        self._hindered_query = structure_of(self._applier.machine_record), hindrance.reason
+        self._hindered_query = structure_of(self._applier.machine_spec), hindrance.reason
         view, waited = self._port.view, now - self._first_attempt
         is_deferred = view is None or self._is_addition_expected(view)
         is_last = waited + pause_after(waited) >= self._port.settings.query_timeout
@@ -103,7 +103,7 @@ class Deferrals:
         is_waiting = self._clock() < self._last_attempt + _QUERY_BREAK
         if not (is_waiting or self.have_queries_failed) or self._applier.is_suspended:
             return ""
-        is_current = schema == structure_of(self._applier.machine_record)
+        is_current = schema == structure_of(self._applier.machine_spec)
         return reason[:_MAX_REASON] if is_current and self._lacks_addition() else ""
 
     def _lacks_addition(self) -> bool:
@@ -141,7 +141,7 @@ class Deferrals:
         view = self._port.view
         if view is None or not view.is_leader or self._applier.is_suspended:
             return None
-        return view.term, structure_of(self._applier.machine_record)
+        return view.term, structure_of(self._applier.machine_spec)
 
     @property
     def reason(self) -> str:

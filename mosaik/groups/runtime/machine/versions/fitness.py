@@ -23,7 +23,7 @@ from mosaik.groups.bonds.wire import CodeFit, Fit
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.versions.code import RowSearch
 from mosaik.groups.runtime.port import CorePort
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.change import Verdict
 from mosaik.storage.page_file import UnreadablePage
 
@@ -44,8 +44,8 @@ class Fitness:
         self._port = port
         self._applier = applier
         self._loop = asyncio.get_running_loop()
-        #: The record under which the code was judged, and the result without regard to the rows.
-        self._record: MachineRecord | None = None
+        #: The spec under which the code was judged, and the result without regard to the rows.
+        self._spec: MachineSpec | None = None
         self._by_schema = Fit.EXACT
         self._search: RowSearch | None = None
         #: The applied index at the start of the last search that has ended.
@@ -102,33 +102,31 @@ class Fitness:
         if applier.is_suspended or applier.is_stopped:
             self.stop()
             return
-        if applier.machine_record is not self._record:
-            self._judge(applier.machine_record)
+        if applier.machine_spec is not self._spec:
+            self._judge(applier.machine_spec)
         is_due = self._search is not None and self._searched != applier.applied
         if is_due and self._timer is None and applier.is_readable:
             self._timer = self._loop.call_at(
                 max(self._next_search, self._loop.time()), self._port.guarded, self._start_search
             )
 
-    def _judge(self, record: MachineRecord) -> None:
+    def _judge(self, spec: MachineSpec) -> None:
         self.stop()
         code = self._applier.code
-        self._record, self._by_schema, self.misfit = record, Fit.EXACT, ""
+        self._spec, self._by_schema, self.misfit = spec, Fit.EXACT, ""
         if self._applier.mismatch is not None:
             self._by_schema = Fit.UNREADABLE
             return
         # Every member runs the commands of a plain `StateMachine`, so it does not matter who leads.
-        if not record.is_of_machine or (
-            record.version == code.version and not code.has_changes(record)
-        ):
+        if not spec.is_of_machine or (spec.version == code.version and not code.has_changes(spec)):
             return
-        verdicts = {each.verdict for each in code.compare(record)}
+        verdicts = {each.verdict for each in code.compare(spec)}
         if Verdict.ADDITION in verdicts:
             self._by_schema = Fit.NEEDS_ADDITION
         elif Verdict.NARROWING in verdicts:
             self._by_schema = Fit.NARROWER
         if Verdict.NARROWING in verdicts:
-            self._search = code.search_rows(record, None)
+            self._search = code.search_rows(spec, None)
 
     def _start_search(self) -> None:
         assert self._search is not None
@@ -158,7 +156,7 @@ class Fitness:
         """End the search, and release its rows. The next `poll` judges the code again."""
         if self._timer is not None:
             self._timer.cancel()
-        self._record = self._search = self._searched = self._timer = None
+        self._spec = self._search = self._searched = self._timer = None
         self._next_search = -inf
 
 

@@ -5,13 +5,13 @@ Theory of operation
 A release that adds a form of log entry also adds a version of the bond protocol, so each bond shows what its
 peer can apply. That is not enough while a member is down. As with etcd's cluster version, the leader
 records the lowest version of all members in the log, once it has a bond with each. Learners and observers
-count. `Activation` appends it as a part of the `MachineRecord`, and no leader of this release lowers it.
+count. `Activation` appends it as a part of the `MachineSpec`, and no leader of this release lowers it.
 
 **It is a permission to write, and not a mode.** The node that builds an entry asks `GroupProtocol.allows`.
-The entry itself says what it means, and a replica never consults the version. Older code ignores the record,
+The entry itself says what it means, and a replica never consults the version. Older code ignores the spec,
 so a group can go back to that code until it has used a feature.
 
-An older member may thus appear after the record, by a rollback or by joining. While it is bonded, nothing new
+An older member may thus appear after the spec, by a rollback or by joining. While it is bonded, nothing new
 is allowed. But it may find such entries in the log, so **each new form must make older code stop with an
 error**, as an unknown enum value or kind of change does. The same goes for a snapshot whose state older code
 would serve wrongly.
@@ -43,7 +43,7 @@ class GroupProtocol:
         return self._applier.protocol >= self._own
 
     def to_record(self) -> int:
-        """Return the version for the next record. The caller checks that every member has a bond."""
+        """Return the version for the next spec. The caller checks that every member has a bond."""
         return max(self._applier.protocol, self.common_to(self._member_bonds()))
 
     def common_to(self, bonds: Iterable[Bond]) -> int:

@@ -5,15 +5,15 @@ from typing import Final
 
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.change import Verdict
-from mosaik.schema.recorded import structure_of
+from mosaik.schema.spec import structure_of
 
 _MAX_NAMED: Final = 3
 
 
 class Rollout:
-    """The declarations of the connected members, this node among them, while ``record`` is in force.
+    """The declarations of the connected members, this node among them, while ``spec`` is in force.
 
     A member declares nothing if it runs a plain `StateMachine`.
     """
@@ -21,11 +21,11 @@ class Rollout:
     def __init__(
         self,
         code: MachineCode,
-        record: MachineRecord,
-        declared: Mapping[PeerId, MachineRecord | None],
+        spec: MachineSpec,
+        declared: Mapping[PeerId, MachineSpec | None],
     ) -> None:
         self._code = code
-        self._record = record
+        self._spec = spec
         self._declared = {peer: each for peer, each in declared.items() if each is not None}
         self._structures = {peer: structure_of(each) for peer, each in self._declared.items()}
 
@@ -37,7 +37,7 @@ class Rollout:
     @property
     def has_changes(self) -> bool:
         """True if some member has a change that is not recorded."""
-        return self._code.has_changes(self._record) or not self.is_unanimous
+        return self._code.has_changes(self._spec) or not self.is_unanimous
 
     def describe_obstacles(self) -> str:
         """Say which members keep this node's changes from being recorded, or return ""."""
@@ -45,7 +45,7 @@ class Rollout:
 
     def describe_conflict(self) -> str:
         """Describe a difference that is more than a rollout in progress, or return ""."""
-        if len({*self._structures.values()} - {structure_of(self._record)}) > 1:
+        if len({*self._structures.values()} - {structure_of(self._spec)}) > 1:
             return self._describe_differences()
         return ""
 
@@ -57,7 +57,7 @@ class Rollout:
             by_structure.setdefault(structure, []).append(peer)
         like_own = by_structure.pop(structure_of(own), [])
         text = "; ".join(map(self._describe_members, [*by_structure.values()][:_MAX_NAMED]))
-        if like_own and structure_of(own) == structure_of(self._record):
+        if like_own and structure_of(own) == structure_of(self._spec):
             # The others differ because they are ahead, so it is these that a rollout waits for.
             verb = "has" if len(like_own) == 1 else "have"
             return f"{_names(like_own)} still {verb} the code in force, but {text}"

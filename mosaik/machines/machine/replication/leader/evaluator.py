@@ -61,7 +61,7 @@ from mosaik.machines.machine.replication.leader.migration import Migration
 from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
 from mosaik.machines.machine.sweeps.store import count_sweeps
 from mosaik.primitives.entry import HEADER_SIZE, EntryKind
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.storage.page_file import UnreadablePage
 
@@ -87,7 +87,7 @@ class _Batch:
 
 class _Upgrade(NamedTuple):
     version: int
-    record: bytes
+    spec: bytes
     on_failed: Callable[[ApplyError], None]
     confirm: Callable[[], bool]
     row_check: RowCheck | None = None
@@ -189,16 +189,16 @@ class Evaluator:
     def upgrade(
         self,
         version: int,
-        record: bytes,
+        spec: bytes,
         on_failed: Callable[[ApplyError], None],
         confirm: Callable[[], bool],
         row_check: RowCheck | None = None,
     ) -> None:
-        """Migrate to a version and append its record, unless the leadership ends first.
+        """Migrate to a version and append its spec, unless the leadership ends first.
 
         ``confirm`` is called just before that append. If it returns False, the migration is discarded.
         """
-        self._upgrade = _Upgrade(version, record, on_failed, confirm, row_check)
+        self._upgrade = _Upgrade(version, spec, on_failed, confirm, row_check)
         self.drop_tip()
 
     # -- one turn -----------------------------------------------------------------------------------
@@ -298,11 +298,11 @@ class Evaluator:
         migration = self._migration
         upgrade = self._upgrade or self._version_in_force()
         if migration is None:
-            # A command that was in flight may have started a backfill, for which the record must wait.
+            # A command that was in flight may have started a backfill, for which the spec must wait.
             if count_sweeps(self._runner.rows) and not upgrade.confirm():
                 self._upgrade = upgrade = self._version_in_force()
             self._migration = Migration(
-                self._runner, self._applier, position, upgrade.record, upgrade.row_check
+                self._runner, self._applier, position, upgrade.spec, upgrade.row_check
             )
             self._spawn(self._migration.run)
             return None
@@ -329,10 +329,8 @@ class Evaluator:
         return Proposal(kind, [payload])
 
     def _version_in_force(self) -> _Upgrade:
-        record = self._applier.machine_record
-        return _Upgrade(
-            record.version, machine_record_codec.encode(record), _end_group, lambda: True
-        )
+        spec = self._applier.machine_spec
+        return _Upgrade(spec.version, machine_spec_codec.encode(spec), _end_group, lambda: True)
 
 
 def _is_next(index: int, position: Position) -> bool:

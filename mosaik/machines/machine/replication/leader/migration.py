@@ -14,12 +14,12 @@ from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import encode_part
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.position import Cursor
 
 
 class Migration:
-    """The migration of the applied state to an encoded `MachineRecord`.
+    """The migration of the applied state to an encoded `MachineSpec`.
 
     Once it `has_run`, it has an `error` or the `entries` that remain to be appended.
     """
@@ -29,7 +29,7 @@ class Migration:
         runner: Runner,
         applier: Applier,
         position: Position,
-        record: bytes,
+        spec: bytes,
         row_check: RowCheck | None,
     ) -> None:
         self._runner = runner
@@ -39,7 +39,7 @@ class Migration:
         self._draft.row_check = row_check
         cursor = Cursor(position.term, position.index)
         self._context = applier.context_at(position.time_ms)._replace(cursor=cursor, checksum=0)
-        self._record = record
+        self._spec = spec
         self._budget = Budget()
         self.entries: deque[tuple[EntryKind, bytes]] = deque()
         self.error: BaseException | None = None
@@ -48,16 +48,16 @@ class Migration:
     def run(self) -> None:
         """Call the hooks. It blocks, and does not raise."""
         try:
-            record = machine_record_codec.decode(self._record)
+            spec = machine_spec_codec.decode(self._spec)
             parts = self._isolation.run(
-                self._runner.prepare, self._draft, self._context, record, self._budget
+                self._runner.prepare, self._draft, self._context, spec, self._budget
             )
         except BaseException as error:  # noqa: BLE001 - application code may raise anything
             self.error = error
         else:
             for number, part in enumerate(parts):
                 self.entries.append((EntryKind.MIGRATION, encode_part(part, is_first=not number)))
-            self.entries.append((EntryKind.VERSION, self._record))
+            self.entries.append((EntryKind.VERSION, self._spec))
         del self._draft  # Freeing a large one must not fall to the event loop.
         self.has_run = True
 

@@ -26,7 +26,7 @@ from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.sweeps.store import find_sweep
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
 from mosaik.primitives.entry import InternalCommand
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.names import NO_NAME, name_in
 from mosaik.state_machine.protocol.calls import name_of
 
@@ -81,8 +81,8 @@ class MachineLeader:
     def on_client_commands(self) -> None:
         self._has_client_commands = True
 
-    def prepare_for(self, record: MachineRecord) -> Obstacle | None:
-        return self._readiness.prepare_for(record)
+    def prepare_for(self, spec: MachineSpec) -> Obstacle | None:
+        return self._readiness.prepare_for(spec)
 
     def sweeps(self) -> list[SweepReport]:
         return self._readiness.reports()
@@ -90,7 +90,7 @@ class MachineLeader:
     def upgrade(self, upgrade: Upgrade) -> None:
         check = self._readiness.finished_check
         self.evaluator.upgrade(
-            upgrade.version, upgrade.record, upgrade.on_failed, upgrade.confirm, check
+            upgrade.version, upgrade.spec, upgrade.on_failed, upgrade.confirm, check
         )
         self._port.turns.request()
 

@@ -1,4 +1,4 @@
-"""`Readiness`: what the leader does and waits for before a record, while commands go on."""
+"""`Readiness`: what the leader does and waits for before a spec, while commands go on."""
 
 import asyncio
 import time
@@ -13,11 +13,11 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import PERIOD_MS, SLICE_SECONDS
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind, sweeps_in
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 
 
 class Readiness:
-    """Runs the check of the rows for the next record on the event loop, at the pace of a sweep."""
+    """Runs the check of the rows for the next spec on the event loop, at the pace of a sweep."""
 
     def __init__(self, port: CorePort, runner: Runner, applier: Applier) -> None:
         self._port = port
@@ -29,21 +29,21 @@ class Readiness:
 
     @property
     def finished_check(self) -> RowCheck | None:
-        """The check for the last record, if `prepare_for` has found no obstacle."""
+        """The check for the last spec, if `prepare_for` has found no obstacle."""
         return None if self._next_slice else self._check
 
-    def prepare_for(self, record: MachineRecord) -> Obstacle | None:
+    def prepare_for(self, spec: MachineSpec) -> Obstacle | None:
         """See `Leader.prepare_for`."""
         runner = self._runner
-        if sweep := awaited_sweep(runner.definition, runner.rows, runner.record, record):
+        if sweep := awaited_sweep(runner.definition, runner.rows, runner.spec, spec):
             self.cancel()
             report = self._report(sweep)
             if sweep.fault:
                 return Obstacle(describe_stop(report), needs_operator=True)
             return Obstacle(f"{describe_sweep(report)} has to end first")
-        if self._check is None or self._check.records != (runner.record, record):
+        if self._check is None or self._check.specs != (runner.spec, spec):
             self.cancel()
-            self._check = runner.row_check(runner.rows, record)
+            self._check = runner.row_check(runner.rows, spec)
             if self._check is not None:
                 steps = self._check.start(runner.rows)
                 if self._check.total:

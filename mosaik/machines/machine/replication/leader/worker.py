@@ -200,7 +200,7 @@ class TaskWorker:
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
         """Propose what a new leader must change. Return True if there is nothing."""
         term = core.view.term
-        periods = changed_periods(store, self._runner.definition.periods(self._runner.record))
+        periods = changed_periods(store, self._runner.definition.periods(self._runner.spec))
         orphan = next((task for task in store.running() if task.term != term), None)
         self._has_adopted = orphan is None and not periods
         if not self._has_adopted:

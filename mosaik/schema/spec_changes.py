@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Final
 
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.schema.compare import Change, Kind, compare
 from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.recorded import read_record
+from mosaik.schema.spec import contents_of
 
 _MAX_LISTED: Final = 20
 _VERBS: Final = {
@@ -27,10 +27,10 @@ _VERBS: Final = {
 }
 
 
-def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> str:
+def describe_spec_changes(previous: MachineSpec, spec: MachineSpec) -> str:
     """Return a text such as "adds command refund, field Order.note", or "" if there is nothing to name."""
-    old, new = read_record(previous), read_record(record)
-    if old.schema is None or new.schema is None or previous.signature != record.signature:
+    old, new = contents_of(previous), contents_of(spec)
+    if old.schema is None or new.schema is None or previous.signature != spec.signature:
         return ""
     lists: dict[str, list[str]] = {"adds": [], "removes": [], "retires": [], "changes": []}
     in_force = old.schema.without_retired()

@@ -1,4 +1,4 @@
-"""The log's record of the state machine version in force, and of that version's command schema."""
+"""The log's spec of the state machine version in force, and of that version's command schema."""
 
 from collections.abc import Iterable
 from typing import Annotated, Any, Final
@@ -11,8 +11,8 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
 MAX_MACHINE_VERSION: Final = 1000
 _MAX_PROTOCOL: Final = 0xFFFF
-#: A record must fit the handshake of a bond, and the header of a snapshot.
-MAX_RECORD_BYTES: Final = 768 * 1024
+#: A spec must fit the handshake of a bond, and the header of a snapshot.
+MAX_SPEC_BYTES: Final = 768 * 1024
 _MAX_LISTED: Final = 5
 
 MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]
@@ -20,18 +20,18 @@ MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]
 Schema = tuple[tuple[str, str], ...]
 
 
-class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
+class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty.
 
-    A `Machine` may have several records of one version.
+    A `Machine` may have several specs of one version.
 
     Attributes:
         version: The version that is in force from this entry on.
-        signature: That of the machine that wrote the record. After a rebind to another machine, `schema`
+        signature: That of the machine that wrote the spec. After a rebind to another machine, `schema`
             no longer applies.
         schema: The commands of that version of a plain `StateMachine`. It is empty for a `Machine`.
         protocol: The version of the bond protocol that every member speaks, or 0 if none is recorded.
-        contents: The JSON document that describes a `Machine`; see `mosaik.schema.recorded`.
+        contents: The JSON document that describes a `Machine`; see `mosaik.schema.spec`.
             It is empty for a plain `StateMachine`.
     """
 
@@ -43,29 +43,27 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_of_machine(self) -> bool:
-        """True if a `Machine` wrote the record, so that the state is rows."""
+        """True if a `Machine` wrote the spec, so that the state is rows."""
         return bool(self.contents)
 
 
-machine_record_codec: Final[Codec[MachineRecord]] = PlainCodec(
-    MachineRecord, limit=MAX_RECORD_BYTES
-)
+machine_spec_codec: Final[Codec[MachineSpec]] = PlainCodec(MachineSpec, limit=MAX_SPEC_BYTES)
 
 
-def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:
-    """Return the record that an entry holds, if any. Raise `CodecError` if it is malformed."""
+def machine_spec_of(entry: Entry[Any]) -> MachineSpec | None:
+    """Return the spec that an entry holds, if any. Raise `CodecError` if it is malformed."""
     if (
         entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION)
         and len(entry.sealed) > HEADER_SIZE
     ):
-        return machine_record_codec.decode(entry.payload)
+        return machine_spec_codec.decode(entry.payload)
     return None
 
 
-def has_room(record: MachineRecord) -> bool:
-    """Return True if a record stays within its limit with any protocol version."""
-    largest = msgspec.structs.replace(record, protocol=_MAX_PROTOCOL)
-    return len(msgspec.msgpack.encode(largest)) <= MAX_RECORD_BYTES
+def has_room(spec: MachineSpec) -> bool:
+    """Return True if a spec stays within its limit with any protocol version."""
+    largest = msgspec.structs.replace(spec, protocol=_MAX_PROTOCOL)
+    return len(msgspec.msgpack.encode(largest)) <= MAX_SPEC_BYTES
 
 
 def describe_difference(

@@ -1,15 +1,15 @@
-"""Builds the records of a `Machine`.
+"""Builds the specs of a `Machine`.
 
 Theory of operation
 -------------------
-A record has a *structure*, which is the `Schema`, and the defaults of what rows and calls
+A spec has a *structure*, which is the `Schema`, and the defaults of what rows and calls
 may leave out. The two change at different times:
 
 * The structure comes from the code, once every member has the same: `successor`.
 * The default of a new attribute, field or argument is recorded before a leader with that code runs a command:
   `amended`. No member is refused because of it, so that needs no agreement.
 
-Every later record carries a default over if its part is in force, or if the rows may depend on it; see
+Every later spec carries a default over if its part is in force, or if the rows may depend on it; see
 `pending_defaults`. The exception is one that the new type does not allow, which `Transition` writes out.
 """
 
@@ -37,34 +37,34 @@ from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.returned.defaults import returned_defaults
-from mosaik.primitives.machine_record import MachineRecord, has_room
+from mosaik.primitives.machine_spec import MachineSpec, has_room
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
 from mosaik.schema.calls.retired import deleted_parts, recorded_calls, recorded_trees
 from mosaik.schema.calls.tree import Pairs
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Schema
-from mosaik.schema.recorded import read_record, structure_of, with_contents, with_defaults
 from mosaik.schema.renames import renamed_keys
+from mosaik.schema.spec import contents_of, structure_of, with_contents, with_defaults
 
 K = TypeVar("K", str, tuple[str, str])
 
-#: The bytes that one record adds for the defaults of attributes, and again for fields and for arguments.
+#: The bytes that one spec adds for the defaults of attributes, and again for fields and for arguments.
 _MAX_NEW_BYTES: Final = 12 << 10
 
 
-def first(definition: Definition, structure: MachineRecord) -> MachineRecord:
-    """Return the record with which this code starts a group."""
+def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
+    """Return the spec with which this code starts a group."""
     schema = definition.row_schema(structure)
     names = schema.stored.attributes
     return _fitted(with_defaults(structure, _encoded(definition, schema, OF_CODE, names, ())), ())
 
 
 def successor(
-    definition: Definition, structure: MachineRecord, previous: MachineRecord, marks: Container[str]
-) -> MachineRecord:
-    """Return a record with this code's `structure`, and the defaults that `previous` has fixed."""
+    definition: Definition, structure: MachineSpec, previous: MachineSpec, marks: Container[str]
+) -> MachineSpec:
+    """Return a spec with this code's `structure`, and the defaults that `previous` has fixed."""
     old, new = _without_unused(definition, previous, marks), definition.row_schema(structure)
-    before = read_record(previous)
+    before = contents_of(previous)
     defaults = read_defaults(definition.state, old)
     replaced = replaced_defaults(old, defaults)
     attributes = {name: it for name, it in defaults.attributes.items() if name not in replaced}
@@ -92,7 +92,7 @@ def successor(
     )
     history = old.history.after(old.in_force, new.in_force)
     contents = replace(
-        read_record(structure),
+        contents_of(structure),
         defaults=replace(encoded, arguments=arguments),
         history=replace(history, deleted_arguments=deleted_parts(calls, recorded_calls(structure))),
         revision=before.revision + (structure_of(structure) != structure_of(previous)),
@@ -100,41 +100,39 @@ def successor(
     return _fitted(with_contents(structure, contents), old.defaults.attributes)
 
 
-def amended(definition: Definition, record: MachineRecord, marks: Container[str]) -> MachineRecord:
-    """Return a record with the defaults of all that this code adds to it."""
-    schema = _without_unused(definition, record, marks)
+def amended(definition: Definition, spec: MachineSpec, marks: Container[str]) -> MachineSpec:
+    """Return a spec with the defaults of all that this code adds to it."""
+    schema = _without_unused(definition, spec, marks)
     defaults = read_defaults(definition.state, schema)
     names = schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
     fields = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
     kept = {*defaults.attributes, *defaults.fields, *defaults.refusals(marks)}
     fields = [each for each in fields if each.key not in kept]
     encoded = _encoded(definition, schema, defaults, names.difference(kept), fields)
-    commands = definition.commands_under(record)
-    pairs = Pairs(recorded_calls(record), commands.tree(record.version))
-    added = added_defaults(commands.union, record.version, pairs, encoded.arguments)
+    commands = definition.commands_under(spec)
+    pairs = Pairs(recorded_calls(spec), commands.tree(spec.version))
+    added = added_defaults(commands.union, spec.version, pairs, encoded.arguments)
     if ARGUMENTS_MARK in marks:
         added |= encoded.arguments
     arguments = encoded.arguments | _within_limit(added, encoded.arguments)
     by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
-    return with_defaults(record, EncodedDefaults(encoded.attributes, by_tag, arguments))
+    return with_defaults(spec, EncodedDefaults(encoded.attributes, by_tag, arguments))
 
 
-def _fitted(record: MachineRecord, recorded: Container[str]) -> MachineRecord:
-    """Drop the largest new defaults of attributes until the log takes a record. Rows then hold those."""
-    defaults = read_record(record).defaults
+def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
+    """Drop the largest new defaults of attributes until the log takes a spec. Rows then hold those."""
+    defaults = contents_of(spec).defaults
     kept = dict(defaults.attributes)
     spare = sorted((len(each), name) for name, each in kept.items() if name not in recorded)
-    while spare and not has_room(record):
+    while spare and not has_room(spec):
         del kept[spare.pop()[1]]
-        record = with_defaults(record, replace(defaults, attributes=kept))
-    return record
+        spec = with_defaults(spec, replace(defaults, attributes=kept))
+    return spec
 
 
-def _without_unused(
-    definition: Definition, record: MachineRecord, marks: Container[str]
-) -> RowSchema:
-    """Return a record's schema without the defaults that are not in force and have no mark."""
-    schema, calls = definition.row_schema(record), recorded_calls(record).parts
+def _without_unused(definition: Definition, spec: MachineSpec, marks: Container[str]) -> RowSchema:
+    """Return a spec's schema without the defaults that are not in force and have no mark."""
+    schema, calls = definition.row_schema(spec), recorded_calls(spec).parts
     defaults, parts = schema.defaults, _parts_of(schema.in_force)
     parts |= {("", name) for name in defaults.attributes if attribute_mark(name) in marks}
     for tag, fields in defaults.fields.items():
