@@ -116,9 +116,9 @@ def prepare_target(store: Store, logs: Sequence[LogIdentity], *, is_adding: bool
 
 
 def _is_blank(store: Store, group: bytes) -> bool:
-    record = store.shared.catalog.get(group)
-    has_entries = record.term_starts or record.last_pruned.index
-    return not (has_entries or record.hard_state.cluster_id or record.hard_state.quarantine)
+    metadata = store.shared.catalog.get(group)
+    has_entries = metadata.term_starts or metadata.last_pruned.index
+    return not (has_entries or metadata.hard_state.cluster_id or metadata.hard_state.quarantine)
 
 
 def warn_if_fenced(header: LogHeader) -> None:

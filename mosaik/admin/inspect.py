@@ -115,11 +115,11 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
 
 
 def _store_report(store: EngineStore) -> StoreReport:
-    description, record = store.describe(), store.record
+    description, metadata = store.describe(), store.metadata
     return StoreReport(
         url=description.url,
-        peer=record.peer.hex(),
-        store=record.store.hex(),
+        peer=metadata.peer.hex(),
+        store=metadata.store.hex(),
         engine=description.engine,
         capabilities=tuple(sorted(description.capabilities)),
         settings=description.settings,

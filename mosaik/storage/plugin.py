@@ -118,7 +118,7 @@ class Plugin(ABC, Generic[O]):
         Raises:
             StorageUnavailable: There is no store.
             StorageLocked: The store is open.
-            CorruptEntry: The store's own record is missing or corrupt.
+            CorruptEntry: The store's own metadata is missing or corrupt.
         """
         del options, data_dir
         raise StorageUnavailable(

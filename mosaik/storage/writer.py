@@ -105,7 +105,7 @@ class Worker:
             next.
         failure: The first unexpected exception that the store raised while writing.
         logs_with_commands: The store's logs that hold commands, by group id, or None until a group
-            has listed them. The groups share it, so that each does not read the records of all others.
+            has listed them. The groups share it, so that each does not read the metadata of all others.
     """
 
     def __init__(self, store: EngineStore) -> None:

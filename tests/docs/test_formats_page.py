@@ -80,8 +80,8 @@ def test_page_has_the_number_of_each_protocol() -> None:
 
 def test_page_has_the_fields_of_each_record_in_their_order() -> None:
     records: list[Any] = [
-        metadata.StoreRecord,
-        metadata.LogRecord,
+        metadata.StoreMetadata,
+        metadata.LogMetadata,
         hard_state.HardState,
         hard_state.LogId,
         hard_state.SnapshotRef,

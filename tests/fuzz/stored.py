@@ -221,7 +221,7 @@ def payloads() -> Iterator[bytes]:
 # -- records, watermark, and SQLite's and RocksDB's files ------------------------------------------
 
 
-def record_of(codec: metadata.RecordCodec[Any], *, repair: bool) -> Any:
+def record_of(codec: metadata.MetadataCodec[Any], *, repair: bool) -> Any:
     def check(data: bytes) -> None:
         if repair:
             data = (
@@ -461,15 +461,15 @@ TARGETS: Final = {
     ),
     "records": Target(
         lambda: [
-            *encodings(metadata.store_record._codec),
-            *encodings(metadata.log_record._codec),
+            *encodings(metadata.store_metadata_codec._codec),
+            *encodings(metadata.log_metadata_codec._codec),
             *encodings(hard_state_codec),
             *encodings(configuration_codec),
         ],
         (
-            record_of(metadata.store_record, repair=False),
-            record_of(metadata.store_record, repair=True),
-            record_of(metadata.log_record, repair=True),
+            record_of(metadata.store_metadata_codec, repair=False),
+            record_of(metadata.store_metadata_codec, repair=True),
+            record_of(metadata.log_metadata_codec, repair=True),
             round_trip(hard_state_codec),
             round_trip(configuration_codec),
         ),

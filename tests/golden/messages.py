@@ -29,7 +29,7 @@ from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives.testimony import Testimony
 from mosaik.schema.calls import pack
 from mosaik.state_machine.values import classes
-from mosaik.storage.store.format.metadata import RecordCodec
+from mosaik.storage.store.format.metadata import MetadataCodec
 from tests.fuzz.examples import encodings
 
 __all__ = ["codecs", "library_modules", "list_samples", "show"]
@@ -88,7 +88,7 @@ def codecs() -> dict[str, Codec[Any]]:
 
 
 def _is_record_codec(value: object) -> bool:
-    return isinstance(value, RecordCodec)
+    return isinstance(value, MetadataCodec)
 
 
 def show(value: Any) -> str:

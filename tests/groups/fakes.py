@@ -187,14 +187,14 @@ class _HookedStore(EngineStore):
     def __init__(self, hooks: FakeStore) -> None:
         self.hooks = hooks
         self.memory = MemoryEngine()
-        record, _ = claim(self.memory, bytes(32), "fake://", None)
-        record = replace(record, peer=mock.ANY)  # It belongs to whichever node uses it.
+        metadata, _ = claim(self.memory, bytes(32), "fake://", None)
+        metadata = replace(metadata, peer=mock.ANY)  # It belongs to whichever node uses it.
         key = f"fake-{id(self)}"
         super().__init__(
             self.memory,
             key=key,
             url="fake://",
-            record=record,
+            metadata=metadata,
             watermark=None,
             released=lambda: None,
         )

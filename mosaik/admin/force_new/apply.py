@@ -119,7 +119,7 @@ def _require_saved(saved: SavedState | None, plan: RecoveryPlan) -> SavedState:
 
 def _identify(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, bool]:
     """Return the plan's record of this store, and whether the plan was already applied to it."""
-    group, peer = bytes.fromhex(plan.group), engine.record.peer.hex()
+    group, peer = bytes.fromhex(plan.group), engine.metadata.peer.hex()
     candidates = [each for each in plan.surviving_stores if each.peer == peer]
     if not candidates:
         named = ", ".join(sorted({each.peer[:10] for each in plan.surviving_stores if each.peer}))

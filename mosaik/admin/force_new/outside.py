@@ -1,7 +1,7 @@
 """What a node keeps outside its store, and what therefore outlasts a rollback of that store.
 
 Its snapshots hold only committed entries, whether or not the log records them. Its watermark says how far
-the log once reached. A store on a server names the data directory with both (`StoreRecord.data_dir`). That
+the log once reached. A store on a server names the data directory with both (`StoreMetadata.data_dir`). That
 directory is only searched and added to. The store may be a copy, whose original still needs the files.
 """
 
@@ -64,11 +64,11 @@ def read_mark(engine: EngineStore, group: bytes) -> Cursor | None:
         with suppress(StorageError):
             if (watermark := Watermark.open(path)) is not None:
                 with closing(watermark):
-                    if watermark.header.store == engine.record.store:
+                    if watermark.header.store == engine.metadata.store:
                         marks.append(watermark.mark(group).last_id.cursor)
     return max(marks, default=None)
 
 
 def _data_dir(engine: EngineStore) -> Path | None:
-    recorded = engine.record.data_dir
+    recorded = engine.metadata.data_dir
     return Path(os.fsdecode(recorded)) if os.path.isdir(recorded) else None

@@ -194,7 +194,7 @@ def _read(
     try:
         inspected = inspect_log(engine, group)
     except CorruptEntry as error:
-        peer, problem = engine.record.peer.hex(), f"corrupt: {error.reason}"
+        peer, problem = engine.metadata.peer.hex(), f"corrupt: {error.reason}"
         return SurveyedLog(SurvivingStore(url=display_url, peer=peer, problem=problem), group)
     hard_state, last_id = inspected.log.hard_state, inspected.log.last_id
     corruption = find_corruption(inspected, report)

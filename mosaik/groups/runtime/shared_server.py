@@ -38,7 +38,7 @@ async def watch_shared_server(opened: OpenedLog, state: GroupState) -> None:
     with suppress(StorageError):  # The check of the store's ownership reports it.
         while True:
             configuration = state.configuration.value
-            members = {each.replica.peer for each in configuration.members} - {store.record.peer}
+            members = {each.replica.peer for each in configuration.members} - {store.metadata.peer}
             if members:
                 found |= await opened.call_in_turn(partial(store.sibling_peers, group))
             backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)

@@ -51,7 +51,7 @@ from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of
-from mosaik.storage.store.format.metadata import RecordCodec
+from mosaik.storage.store.format.metadata import MetadataCodec
 from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 from mosaik.storage.transient import is_transient
 
@@ -114,8 +114,8 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     checksum: int = 0
 
 
-_codec: Final = RecordCodec(_State, "store's state")
-_log_codec: Final = RecordCodec(_Log, "log")
+_codec: Final = MetadataCodec(_State, "store's state")
+_log_codec: Final = MetadataCodec(_Log, "log")
 
 
 def _checksum(record: bytes) -> int:

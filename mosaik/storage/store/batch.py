@@ -7,11 +7,11 @@ after the commit, and it writes nothing. An invalid batch is therefore rejected 
 transaction begins, and cannot affect the batches of other groups.
 
 The hot path is a batch that only appends, which needs no `_Draft`. It costs one check per run of
-entries, that the run continues the log, and one join. The log's record is rewritten only if a new term
+entries, that the run continues the log, and one join. The log's metadata is rewritten only if a new term
 starts. Checksums are not recomputed, because the entries were just sealed or were verified on arrival.
 Only the link of each run to its predecessor's checksum is compared.
 
-Every other batch rewrites the record and increments its revision. The watermark stores the log's
+Every other batch rewrites the metadata and increments its revision. The watermark stores the log's
 last entry and that revision, so it detects the loss of any kind of batch.
 
 Truncation and pruning can fall inside a segment. Truncation rewrites the shortened segment in the
@@ -23,7 +23,7 @@ The snapshot never lies beyond the end of the log. A batch that would put it the
 a reset forgets the snapshot unless the log continues after its last entry.
 
 A corrupt tail beyond the watermark is *suspect*. The first append removes the corrupt bytes. But
-this replica may have acknowledged the lost entries, so the record keeps the suspect range until a
+this replica may have acknowledged the lost entries, so the metadata keeps the suspect range until a
 batch truncates or resets the log, or the log regains its former length.
 
 An entry that is marked *faulty* may be followed by intact entries that no other replica has any
@@ -45,7 +45,7 @@ from mosaik.primitives.position import MAX_COUNT, IndexRange
 from mosaik.primitives.run import Run, runs_of
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.store.format.metadata import log_record
+from mosaik.storage.store.format.metadata import log_metadata_codec
 from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
@@ -59,7 +59,7 @@ class BatchPlan(msgspec.Struct, frozen=True, gc=False):
     """The effect of a valid batch.
 
     If it removes entries from the end, ``lowered_mark`` is the mark to write before the commit: the
-    last entry that remains, with the record's current revision. Otherwise it is None.
+    last entry that remains, with the metadata's current revision. Otherwise it is None.
     """
 
     change: Change
@@ -105,7 +105,11 @@ def plan_batch(
     except Corruption as corruption:
         raise CorruptEntry(corruption.index, corruption.reason, url=url) from corruption
     after = draft.state()
-    meta = None if draft.record_is_current else log_record.encode(after.record(store, identity))
+    meta = (
+        None
+        if draft.record_is_current
+        else log_metadata_codec.encode(after.metadata(store, identity))
+    )
     cut = Mark(draft.cut, state.revision) if draft.cut is not None else None
     return BatchPlan(draft.change(identity.group, meta), after, cut)
 

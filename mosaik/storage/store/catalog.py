@@ -1,6 +1,6 @@
 """Read access to a store's logs by group id, whether or not they are open.
 
-The catalog combines the records in the engine with the marks in the watermark. It never writes.
+The catalog combines the metadata in the engine with the marks in the watermark. It never writes.
 """
 
 from collections.abc import Sequence
@@ -17,18 +17,23 @@ from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.crash_recovery import (
-    describe_stale_record,
+    describe_stale_metadata,
     has_other_voters,
     is_corrupt,
     last_stored_index,
     last_term,
     recover,
 )
-from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record
+from mosaik.storage.store.format.metadata import STORE_KEY, LogMetadata, log_metadata_codec
 from mosaik.storage.store.format.segments import ReadSegments, find, read
 from mosaik.storage.store.format.watermark import MAX_LOGS, Mark, Watermark
 from mosaik.storage.store.ownership import check_components, is_unused
-from mosaik.storage.store.repair import has_hidden_start, pruned_record, splice, uncovered_segments
+from mosaik.storage.store.repair import (
+    has_hidden_start,
+    pruned_metadata,
+    splice,
+    uncovered_segments,
+)
 from mosaik.storage.store.state import LogSlot, LogState, term_at
 
 
@@ -40,7 +45,7 @@ class LogCatalog:
         self._watermark = watermark
         self._url = url
         #: For each key lineage, the groups that have or once had a log. Read on first use, so
-        #: that adding a log does not read the records of all others.
+        #: that adding a log does not read the metadata of all others.
         self._by_key: dict[bytes, list[bytes]] | None = None
 
     def groups(self) -> list[bytes]:
@@ -53,11 +58,11 @@ class LogCatalog:
         """Return a log's mark, which is empty if the store has no watermark."""
         return self._watermark.mark(group) if self._watermark is not None else Mark()
 
-    def find(self, group: bytes) -> LogRecord | None:
-        """Return a log's record, or None if the log was never created. Raise if the record is lost."""
+    def find(self, group: bytes) -> LogMetadata | None:
+        """Return a log's metadata, or None if the log was never created. Raise if the metadata is lost."""
         meta = self.engine.meta(group)
         if meta is not None:
-            return log_record.decode(meta, url=self._url)
+            return log_metadata_codec.decode(meta, url=self._url)
         if self.mark(group) != Mark():
             raise CorruptEntry(
                 0,
@@ -67,9 +72,9 @@ class LogCatalog:
             )
         return None
 
-    def get(self, group: bytes) -> LogRecord:
-        """Return the record of a log that must exist."""
-        return self.find(group) or log_record.decode(b"", url=self._url)
+    def get(self, group: bytes) -> LogMetadata:
+        """Return the metadata of a log that must exist."""
+        return self.find(group) or log_metadata_codec.decode(b"", url=self._url)
 
     def identity(self, group: bytes) -> LogIdentity:
         """Return a log's identity. Errors name the group, as the caller may be opening another one."""
@@ -86,11 +91,11 @@ class LogCatalog:
             self._by_key = {}
             for identity in identities:
                 self.expect(identity)
-        records = [self.find(group) for group in self._by_key.get(key, ())]
-        return [each.identity for each in records if each is not None and each.identity.key == key]
+        found = [self.find(group) for group in self._by_key.get(key, ())]
+        return [each.identity for each in found if each is not None and each.identity.key == key]
 
     def expect(self, identity: LogIdentity) -> None:
-        """Make `with_key` look for a log. Call this before writing the log's first record."""
+        """Make `with_key` look for a log. Call this before writing the log's first metadata."""
         if self._by_key is not None:
             groups = self._by_key.setdefault(bytes(identity.key), [])
             if identity.group not in groups:
@@ -99,14 +104,14 @@ class LogCatalog:
     def segments(self, group: bytes) -> ReadSegments:
         return partial(self.engine.segments, group)
 
-    def state(self, record: LogRecord, *, unchecked: bool = False) -> LogState:
+    def state(self, metadata: LogMetadata, *, unchecked: bool = False) -> LogState:
         """Recover a log's state. With ``unchecked``, ignore the watermark and any entry marked faulty."""
-        group = record.identity.group
+        group = metadata.identity.group
         mark = Mark() if unchecked else self.mark(group)
         if unchecked:
-            record = replace(record, faulty_index=0)
+            metadata = replace(metadata, faulty_index=0)
         last_segment = self.engine.last_segment(group)
-        return recover(record, self.segments(group), last_segment, mark, url=self._url)
+        return recover(metadata, self.segments(group), last_segment, mark, url=self._url)
 
     def find_unused(self, identity: LogIdentity) -> bytes | None:
         """Return the id of an unused log with this key and machine, but other parameters or validators."""
@@ -153,7 +158,7 @@ class LogCatalog:
     def read_for_repair(self, group: bytes, first: int, limit: int) -> list[Entry[Any]]:
         """Return the entries from ``first`` up to the first corrupt one, or about ``limit`` bytes."""
         entries: list[Entry[Any]] = []
-        with suppress(CorruptEntry):  # The entries may be readable although the record is not.
+        with suppress(CorruptEntry):  # The entries may be readable although the metadata is not.
             if first <= self.get(group).last_pruned.index:
                 return entries
         with suppress(Corruption):
@@ -161,27 +166,27 @@ class LogCatalog:
                 entries.append(entry)  # noqa: PERF402  # Keeps what was read before the exception.
         return entries
 
-    def plan_discard_covered(self, group: bytes) -> tuple[LogRecord, Change] | None:
-        """Return the record and the change that prune a log up to its snapshot, if any is needed."""
-        record, segments, mark = self.find(group), self.segments(group), self.mark(group)
-        if record is None or record.snapshot is None:
+    def plan_discard_covered(self, group: bytes) -> tuple[LogMetadata, Change] | None:
+        """Return the metadata and the change that prune a log up to its snapshot, if any is needed."""
+        metadata, segments, mark = self.find(group), self.segments(group), self.mark(group)
+        if metadata is None or metadata.snapshot is None:
             return None
-        included, pruned = record.snapshot.last_included, record.last_pruned
+        included, pruned = metadata.snapshot.last_included, metadata.last_pruned
         if included.index < pruned.index:
             return None
         if included.index == pruned.index and not has_hidden_start(segments, pruned):
             return None
-        if reason := describe_stale_record(record, mark):
-            # Writing the record would raise its revision, and so hide that a vote may be lost.
+        if reason := describe_stale_metadata(metadata, mark):
+            # Writing the metadata would raise its revision, and so hide that a vote may be lost.
             raise CorruptEntry(0, reason, url=self._url)
-        stored_end = last_stored_index(record, self.engine.last_segment(group))
+        stored_end = last_stored_index(metadata, self.engine.last_segment(group))
         rest = uncovered_segments(segments, included)
-        record = pruned_record(record, included, max(stored_end, mark.last_id.index))
-        return record, Change(
+        metadata = pruned_metadata(metadata, included, max(stored_end, mark.last_id.index))
+        return metadata, Change(
             log=group,
             delete_below=included.index + 1,
             segments=[(each.first, each.blob) for each in rest],
-            meta=log_record.encode(record),
+            meta=log_metadata_codec.encode(metadata),
         )
 
     def is_covered_and_corrupt(self, group: bytes, index: int) -> bool:
@@ -190,25 +195,25 @@ class LogCatalog:
         covered = snapshot is not None and index <= snapshot.last_included.index
         return covered and is_corrupt(self.segments(group), index)
 
-    def plan_mark_faulty(self, group: bytes, first: int) -> tuple[LogRecord, LogState] | None:
-        """Return the log's record and state with the entries from ``first`` on marked as suspect.
+    def plan_mark_faulty(self, group: bytes, first: int) -> tuple[LogMetadata, LogState] | None:
+        """Return the log's metadata and state with the entries from ``first`` on marked as suspect.
 
         Returns None if that entry is not corrupt, or if no other voter could supply it.
         """
-        record, segments = self.get(group), self.segments(group)
-        if not is_corrupt(segments, first) or not has_other_voters(record, segments):
+        metadata, segments = self.get(group), self.segments(group)
+        if not is_corrupt(segments, first) or not has_other_voters(metadata, segments):
             return None
-        record = replace(record, faulty_index=min(first, record.faulty_index or first))
-        state = self.state(record)
+        metadata = replace(metadata, faulty_index=min(first, metadata.faulty_index or first))
+        state = self.state(metadata)
         # There is no suspect range if the entry was truncated after the failed read.
-        return record_suspect_range(record, state) if state.suspect is not None else None
+        return record_suspect_range(metadata, state) if state.suspect is not None else None
 
-    def is_rolled_back(self, stored: LogRecord, known: LogState) -> bool:
+    def is_rolled_back(self, stored: LogMetadata, known: LogState) -> bool:
         """Return True if the store lacks one of the commits that led to the state ``known``."""
         end = max(self._stored_end(stored), stored.suspect)
         return (stored.revision, end) < (known.revision, known.end)
 
-    def resumed_state(self, stored: LogRecord | None, previous: LogSlot) -> LogState:
+    def resumed_state(self, stored: LogMetadata | None, previous: LogSlot) -> LogState:
         """Return a log's previous state, with the entries that the store has lost as a suspect tail."""
         known, group = previous.state, previous.identity.group
         end = self._stored_end(stored) if stored is not None else 0
@@ -217,15 +222,17 @@ class LogCatalog:
             if not is_same_cluster or last_term(stored) != term_at(known, end):
                 raise rolled_back_error(self._url, f"another entry at index {end}")
         term = max(known.last_id.term, known.suspect_term)
-        record = replace(known.record(b"", previous.identity), suspect=known.end, suspect_term=term)
+        metadata = replace(
+            known.metadata(b"", previous.identity), suspect=known.end, suspect_term=term
+        )
         if known.snapshot is not None and end < known.snapshot.last_included.index:
-            record = pruned_record(record, known.snapshot.last_included, known.end)
+            metadata = pruned_metadata(metadata, known.snapshot.last_included, known.end)
         last_segment = self.engine.last_segment(group)
-        return recover(record, self.segments(group), last_segment, Mark(), url=self._url)
+        return recover(metadata, self.segments(group), last_segment, Mark(), url=self._url)
 
-    def _stored_end(self, record: LogRecord) -> int:
-        last_segment = self.engine.last_segment(record.identity.group)
-        return max(last_stored_index(record, last_segment), record.last_pruned.index)
+    def _stored_end(self, metadata: LogMetadata) -> int:
+        last_segment = self.engine.last_segment(metadata.identity.group)
+        return max(last_stored_index(metadata, last_segment), metadata.last_pruned.index)
 
 
 def rolled_back_error(url: str, found: str) -> UnexpectedStore:
@@ -239,17 +246,17 @@ def rolled_back_error(url: str, found: str) -> UnexpectedStore:
     )
 
 
-def record_suspect_range(record: LogRecord, state: LogState) -> tuple[LogRecord, LogState]:
-    """Return the record and state of a log after the end of its suspect range is stored.
+def record_suspect_range(metadata: LogMetadata, state: LogState) -> tuple[LogMetadata, LogState]:
+    """Return the metadata and state of a log after the end of its suspect range is stored.
 
     A later open may have no other source for it: the watermark follows the shortened log, and rewriting a
     corrupt segment discards the rest of that segment.
     """
     assert state.suspect is not None
-    record = replace(
-        record,
+    metadata = replace(
+        metadata,
         suspect=state.suspect.end,
         suspect_term=state.suspect_term,
-        revision=record.revision + 1,
+        revision=metadata.revision + 1,
     )
-    return record, replace(state, revision=record.revision)
+    return metadata, replace(state, revision=metadata.revision)

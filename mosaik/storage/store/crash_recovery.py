@@ -8,7 +8,7 @@ three things:
 
 - The log reaches at least to the last acknowledged entry.
 - The entry there is the one that was acknowledged.
-- The log's record is at least as new as the acknowledged revision.
+- The log's metadata is at least as new as the acknowledged revision.
 
 If a check fails, it raises `CorruptEntry`. Beyond the watermark, a write torn by a power loss
 looks the same as later corruption. A corrupt tail there is *suspect*: it is kept and reported,
@@ -26,7 +26,7 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.engine import Engine
-from mosaik.storage.store.format.metadata import LogRecord, log_record
+from mosaik.storage.store.format.metadata import LogMetadata, log_metadata_codec
 from mosaik.storage.store.format.segments import ReadSegments, find, read, read_valid, valid_prefix
 from mosaik.storage.store.format.watermark import Mark, Watermark
 from mosaik.storage.store.state import LogState, TermStarts, log_id_of, starts_before
@@ -50,94 +50,94 @@ def is_complete(engine: Engine, watermark: Watermark | None, *, url: str) -> boo
         return True
     try:
         for log in watermark.logs:
-            record = log_record.decode(engine.meta(log) or b"", url=url)
-            if record.faulty_index:
+            metadata = log_metadata_codec.decode(engine.meta(log) or b"", url=url)
+            if metadata.faulty_index:
                 return False
             segments = partial(engine.segments, log)
-            recover(record, segments, engine.last_segment(log), watermark.mark(log), url=url)
+            recover(metadata, segments, engine.last_segment(log), watermark.mark(log), url=url)
     except CorruptEntry:
         return False
     return True
 
 
 def recover(
-    record: LogRecord,
+    metadata: LogMetadata,
     segments: ReadSegments,
     last_segment: tuple[int, bytes] | None,
     mark: Mark,
     *,
     url: str,
 ) -> LogState:
-    """Derive a log's state from its record, last segment and mark. Raise if acknowledged data is lost."""
-    last_pruned = record.last_pruned
+    """Derive a log's state from its metadata, last segment and mark. Raise if acknowledged data is lost."""
+    last_pruned = metadata.last_pruned
     end = _find_end(segments, last_segment, last_pruned)
-    if record.faulty_index:
+    if metadata.faulty_index:
         end = _end_before(
-            segments, record.faulty_index, last_pruned, max(end.max_index, mark.last_id.index)
+            segments, metadata.faulty_index, last_pruned, max(end.max_index, mark.last_id.index)
         )
-    while end.last and end.last.index <= record.suspect and not _has_term_of(record, end.last):
+    while end.last and end.last.index <= metadata.suspect and not _has_term_of(metadata, end.last):
         # A corrupt tail has become readable again, but a batch has since removed its terms from the
-        # record.
+        # metadata.
         end = _end_before(segments, end.last.index, last_pruned, end.max_index)
     last_id = log_id_of(end.last) if end.last else last_pruned
-    # Every term start in the record proves that an entry existed at that index.
-    max_index = max(end.max_index, record.suspect, _last_start(record))
-    if not record.faulty_index:
+    # Every term start in the metadata proves that an entry existed at that index.
+    max_index = max(end.max_index, metadata.suspect, _last_start(metadata))
+    if not metadata.faulty_index:
         _check_end(mark.last_id, last_id, last_pruned, segments, url)
-    if reason := describe_stale_record(record, mark):
+    if reason := describe_stale_metadata(metadata, mark):
         raise CorruptEntry(0, reason, url=url)
-    if end.last and not _has_term_of(record, end.last):
-        raise CorruptEntry(last_id.index, "the log's record knows no such term there", url=url)
+    if end.last and not _has_term_of(metadata, end.last):
+        raise CorruptEntry(last_id.index, "the log's metadata knows no such term there", url=url)
     return LogState(
-        hard_state=record.hard_state,
+        hard_state=metadata.hard_state,
         last_pruned=last_pruned,
         last_id=last_id,
         last_time_ms=end.last.time_ms if end.last else 0,
-        term_starts=starts_before(record.term_starts, last_id.index + 1),
-        snapshot=record.snapshot,
+        term_starts=starts_before(metadata.term_starts, last_id.index + 1),
+        snapshot=metadata.snapshot,
         suspect=IndexRange(last_id.index + 1, max_index) if max_index > last_id.index else None,
-        suspect_term=max(last_id.term, record.suspect_term, last_term(record)),
-        has_corrupt_tail=max(end.max_index, _last_start(record)) > last_id.index,
-        revision=record.revision,
-        faulty_index=record.faulty_index,
+        suspect_term=max(last_id.term, metadata.suspect_term, last_term(metadata)),
+        has_corrupt_tail=max(end.max_index, _last_start(metadata)) > last_id.index,
+        revision=metadata.revision,
+        faulty_index=metadata.faulty_index,
     )
 
 
-def state_from_record(record: LogRecord) -> LogState:
+def state_from_metadata(metadata: LogMetadata) -> LogState:
     """Return the state of a log whose end cannot be read. It has no valid entries."""
     return LogState(
-        hard_state=record.hard_state,
-        last_pruned=record.last_pruned,
-        last_id=record.last_pruned,
-        snapshot=record.snapshot,
-        revision=record.revision,
+        hard_state=metadata.hard_state,
+        last_pruned=metadata.last_pruned,
+        last_id=metadata.last_pruned,
+        snapshot=metadata.snapshot,
+        revision=metadata.revision,
     )
 
 
-def describe_stale_record(record: LogRecord, mark: Mark) -> str:
-    """Describe how a log's record is older than the acknowledged one; empty if it is not."""
-    if record.revision >= mark.revision:
+def describe_stale_metadata(metadata: LogMetadata, mark: Mark) -> str:
+    """Describe how a log's metadata is older than the acknowledged one; empty if it is not."""
+    if metadata.revision >= mark.revision:
         return ""
     return (
-        f"a log lacks the last vote, truncation or other change that was acknowledged: its record is number "
-        f"{record.revision}, and number {mark.revision} was acknowledged; restore the store from a backup "
+        f"a log lacks the last vote, truncation or other change that was acknowledged: its revision is "
+        f"{metadata.revision}, and {mark.revision} was acknowledged; restore the store from a backup "
         f"that has it, {_REMEDY}"
     )
 
 
-def _has_term_of(record: LogRecord, entry: Entry[Any]) -> bool:
-    """Return True if the record's term starts agree with this entry's term."""
-    starts = starts_before(record.term_starts, entry.index + 1)
+def _has_term_of(metadata: LogMetadata, entry: Entry[Any]) -> bool:
+    """Return True if the metadata's term starts agree with this entry's term."""
+    starts = starts_before(metadata.term_starts, entry.index + 1)
     return bool(starts) and starts[-1][1] == entry.term
 
 
-def _last_start(record: LogRecord) -> int:
-    return record.term_starts[-1][0] if record.term_starts else 0
+def _last_start(metadata: LogMetadata) -> int:
+    return metadata.term_starts[-1][0] if metadata.term_starts else 0
 
 
-def last_term(record: LogRecord) -> int:
-    """Return the term of the last acknowledged entry. A term's first entry is written with the record."""
-    return record.term_starts[-1][1] if record.term_starts else record.last_pruned.term
+def last_term(metadata: LogMetadata) -> int:
+    """Return the term of the last acknowledged entry. A term's first entry is written with the metadata."""
+    return metadata.term_starts[-1][1] if metadata.term_starts else metadata.last_pruned.term
 
 
 def _find_end(
@@ -171,30 +171,34 @@ def _end_before(
     return _End(None, max_index)
 
 
-def last_stored_index(record: LogRecord, last_segment: tuple[int, bytes] | None) -> int:
+def last_stored_index(metadata: LogMetadata, last_segment: tuple[int, bytes] | None) -> int:
     """Return the highest index in a log's segments, whether or not that entry is readable."""
     return (
-        valid_prefix(*last_segment, record.last_pruned.index)[1] if last_segment is not None else 0
+        valid_prefix(*last_segment, metadata.last_pruned.index)[1]
+        if last_segment is not None
+        else 0
     )
 
 
-def rebuild_term_starts(record: LogRecord, segments: ReadSegments, max_index: int) -> TermStarts:
+def rebuild_term_starts(
+    metadata: LogMetadata, segments: ReadSegments, max_index: int
+) -> TermStarts:
     """Return a log's term starts, including those of the readable entries after its faulty entry.
 
-    Any batch written since the fault has removed the latter from the record.
+    Any batch written since the fault has removed the latter from the metadata.
     """
-    starts = starts_before(record.term_starts, record.faulty_index)
+    starts = starts_before(metadata.term_starts, metadata.faulty_index)
     with suppress(CorruptEntry):  # The engine cannot read any further.
-        for entry in read_valid(segments, record.faulty_index, max_index):
+        for entry in read_valid(segments, metadata.faulty_index, max_index):
             if not starts or entry.term > starts[-1][1]:
                 starts = (*starts, (entry.index, entry.term))
     return starts
 
 
-def is_readable_after_fault(record: LogRecord, segments: ReadSegments, max_index: int) -> bool:
+def is_readable_after_fault(metadata: LogMetadata, segments: ReadSegments, max_index: int) -> bool:
     """Return True if all entries from the faulty one on are readable and continue the log."""
-    last_pruned = record.last_pruned
-    first = max(record.faulty_index - 1, last_pruned.index + 1)
+    last_pruned = metadata.last_pruned
+    first = max(metadata.faulty_index - 1, last_pruned.index + 1)
     try:
         return all(
             entry.index > last_pruned.index + 1 or entry.previous == last_pruned.checksum
@@ -217,15 +221,15 @@ def is_corrupt(segments: ReadSegments, index: int) -> bool:
     return False
 
 
-def has_other_voters(record: LogRecord, segments: ReadSegments) -> bool:
+def has_other_voters(metadata: LogMetadata, segments: ReadSegments) -> bool:
     """Return True if the group certainly has another voter, judging by the last readable configuration.
 
     Only a leader can supply a faulty entry. A sole voter would wait for one forever, or truncate
     its own log.
     """
-    hard_state = record.hard_state
-    this_replica = Replica(record.identity.peer, hard_state.store, hard_state.incarnation)
-    covered = dict(record.snapshot.metadata.configs) if record.snapshot is not None else {}
+    hard_state = metadata.hard_state
+    this_replica = Replica(metadata.identity.peer, hard_state.store, hard_state.incarnation)
+    covered = dict(metadata.snapshot.metadata.configs) if metadata.snapshot is not None else {}
     for unreadable, index in enumerate(sorted({*hard_state.configs, *covered}, reverse=True)):
         with suppress(Corruption, CodecError):
             configuration = (

@@ -18,24 +18,24 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import plan_batch
 from mosaik.storage.store.crash_recovery import (
-    describe_stale_record,
+    describe_stale_metadata,
     is_readable_after_fault,
     last_stored_index,
     rebuild_term_starts,
-    state_from_record,
+    state_from_metadata,
 )
 from mosaik.storage.store.format.encrypted import EncryptedEngine
 from mosaik.storage.store.format.metadata import (
     STORE_KEY,
-    LogRecord,
-    StoreRecord,
-    log_record,
-    store_record,
+    LogMetadata,
+    StoreMetadata,
+    log_metadata_codec,
+    store_metadata_codec,
 )
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.ownership import reset_log_record
-from mosaik.storage.store.repair import pruned_record, uncovered_segments
+from mosaik.storage.store.ownership import reset_log_metadata
+from mosaik.storage.store.repair import pruned_metadata, uncovered_segments
 from mosaik.storage.store.rollback import successor_store
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
@@ -86,37 +86,39 @@ def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) ->
     """
     catalog = store.catalog
     with store.exclusive(group) as engine, store.translate_errors():
-        record, end_error, stored_end = catalog.get(group), None, 0
+        metadata, end_error, stored_end = catalog.get(group), None, 0
         try:
             if after is not None:
-                record = _pruned_record(store, engine, record, after)
-            if record.faulty_index:
-                stored_end = last_stored_index(record, engine.last_segment(group))
-                starts = rebuild_term_starts(record, catalog.segments(group), stored_end)
-                record = replace(record, term_starts=starts)
+                metadata = _pruned_metadata(store, engine, metadata, after)
+            if metadata.faulty_index:
+                stored_end = last_stored_index(metadata, engine.last_segment(group))
+                starts = rebuild_term_starts(metadata, catalog.segments(group), stored_end)
+                metadata = replace(metadata, term_starts=starts)
             # The check against the mark would refuse a corrupt log. The caller compares instead.
-            state = catalog.state(record, unchecked=True)
+            state = catalog.state(metadata, unchecked=True)
         except CorruptEntry as error:
             end_error = error
-            state = state_from_record(record)
+            state = state_from_metadata(metadata)
         mark = catalog.mark(group)
-    loss = describe_stale_record(record, mark)
-    repair_end = max(record.faulty_index, stored_end) if record.faulty_index and not loss else 0
+    loss = describe_stale_metadata(metadata, mark)
+    repair_end = max(metadata.faulty_index, stored_end) if metadata.faulty_index and not loss else 0
     if repair_end:
         # This holds even if every entry is readable again, until `clear_faulty` has confirmed that.
-        loss = (
-            f"entry {record.faulty_index} was corrupt, and the log waits for a leader to supply it"
-        )
-    log: GroupLog[Any] = GroupLog(store, LogSlot(record.identity, state, read_only=True), None)
+        loss = f"entry {metadata.faulty_index} was corrupt, and the log waits for a leader to supply it"
+    log: GroupLog[Any] = GroupLog(store, LogSlot(metadata.identity, state, read_only=True), None)
     return InspectedLog(log, mark.last_id, end_error, loss, repair_end)
 
 
-def _pruned_record(store: EngineStore, engine: Engine, record: LogRecord, last: LogId) -> LogRecord:
-    """Return a log's record after pruning up to ``last``, without reading the pruned entries."""
-    group = record.identity.group
-    stored_end = last_stored_index(record, engine.last_segment(group))
-    pruned = pruned_record(record, last, max(stored_end, store.catalog.mark(group).last_id.index))
-    return replace(pruned, revision=record.revision)  # A higher one would hide a stale record.
+def _pruned_metadata(
+    store: EngineStore, engine: Engine, metadata: LogMetadata, last: LogId
+) -> LogMetadata:
+    """Return a log's metadata after pruning up to ``last``, without reading the pruned entries."""
+    group = metadata.identity.group
+    stored_end = last_stored_index(metadata, engine.last_segment(group))
+    pruned = pruned_metadata(
+        metadata, last, max(stored_end, store.catalog.mark(group).last_id.index)
+    )
+    return replace(pruned, revision=metadata.revision)  # A higher one would hide stale metadata.
 
 
 def scan_inspected_log(
@@ -157,29 +159,29 @@ def clear_faulty(store: EngineStore, group: bytes) -> bool:
     """Undo `EngineStore.mark_faulty` if every stored entry is readable again. Return True if undone."""
     with store.exclusive(group) as engine:
         with store.translate_errors():
-            record = _cleared_record(store, engine, group)
-        if record is not None:
-            store.transact(engine, [Change(log=group, meta=log_record.encode(record))])
-        return record is not None
+            metadata = _cleared_metadata(store, engine, group)
+        if metadata is not None:
+            store.transact(engine, [Change(log=group, meta=log_metadata_codec.encode(metadata))])
+        return metadata is not None
 
 
-def _cleared_record(store: EngineStore, engine: Engine, group: bytes) -> LogRecord | None:
-    """Return the log's record without its faulty entry, or None if there is none or it must stay."""
-    record, segments = store.catalog.get(group), store.catalog.segments(group)
-    stored_end = last_stored_index(record, engine.last_segment(group))
-    if not record.faulty_index or not is_readable_after_fault(record, segments, stored_end):
+def _cleared_metadata(store: EngineStore, engine: Engine, group: bytes) -> LogMetadata | None:
+    """Return the log's metadata without its faulty entry, or None if there is none or it must stay."""
+    metadata, segments = store.catalog.get(group), store.catalog.segments(group)
+    stored_end = last_stored_index(metadata, engine.last_segment(group))
+    if not metadata.faulty_index or not is_readable_after_fault(metadata, segments, stored_end):
         return None
     # The hard state was maintained for the shortened log. It can name only those configuration entries of
     # the restored part that it named before the fault.
-    hard_state = replace(record.hard_state, configs=record.hard_state.configs[-2:])
-    starts = rebuild_term_starts(record, segments, stored_end)
-    record = replace(record, hard_state=hard_state, term_starts=starts, faulty_index=0)
+    hard_state = replace(metadata.hard_state, configs=metadata.hard_state.configs[-2:])
+    starts = rebuild_term_starts(metadata, segments, stored_end)
+    metadata = replace(metadata, hard_state=hard_state, term_starts=starts, faulty_index=0)
     try:
-        state = store.catalog.state(record)
+        state = store.catalog.state(metadata)
     except CorruptEntry:
         return None  # The end of the log is missing.
-    state = replace(state, revision=record.revision + 1)
-    return state.record(record.store, record.identity)
+    state = replace(state, revision=metadata.revision + 1)
+    return state.metadata(metadata.store, metadata.identity)
 
 
 def record_snapshot(
@@ -192,18 +194,18 @@ def record_snapshot(
     """
     with store.exclusive(group) as engine:
         with store.translate_errors():
-            record, last = (
+            metadata, last = (
                 replace(store.catalog.get(group), snapshot=snapshot),
                 snapshot.last_included,
             )
             change = Change(log=group)
             if prune:
-                record = _pruned_record(store, engine, record, last)
+                metadata = _pruned_metadata(store, engine, metadata, last)
                 rest = uncovered_segments(store.catalog.segments(group), last)
                 kept = [(each.first, each.blob) for each in rest]
                 change = Change(log=group, delete_below=last.index + 1, segments=kept)
-            state = replace(store.catalog.state(record), revision=record.revision + 1)
-        meta = log_record.encode(state.record(record.store, record.identity))
+            state = replace(store.catalog.state(metadata), revision=metadata.revision + 1)
+        meta = log_metadata_codec.encode(state.metadata(metadata.store, metadata.identity))
         store.transact(engine, [replace(change, meta=meta)])
         store.acknowledge(group, state.mark)
         store.flush_watermark()
@@ -216,16 +218,16 @@ def reset_log(store: EngineStore, group: bytes) -> HardState | None:
     deleted, and its node creates a new one at the next start.
     """
     with store.exclusive(group) as engine:
-        store_id, next_store_record = _successor(store, group)
-        record = None
+        store_id, next_store_metadata = _successor(store, group)
+        metadata = None
         with suppress(CorruptEntry):
             old = store.catalog.get(group)
-            record = reset_log_record(old, store_id)
-        meta = log_record.encode(record) if record is not None else b""
-        _replace_log(store, engine, Change(log=group, drop=True, meta=meta), next_store_record)
+            metadata = reset_log_metadata(old, store_id)
+        meta = log_metadata_codec.encode(metadata) if metadata is not None else b""
+        _replace_log(store, engine, Change(log=group, drop=True, meta=meta), next_store_metadata)
         # The mark goes last. After a crash, a corrupt log without its mark would appear complete.
         store.remove_mark(group)
-        return record.hard_state if record is not None else None
+        return metadata.hard_state if metadata is not None else None
 
 
 def start_new_cluster(
@@ -243,29 +245,35 @@ def start_new_cluster(
     id. With ``replaces_log``, the entry follows the snapshot instead, and all others are deleted.
     """
     with store.exclusive(group) as engine:
-        record = store.catalog.get(group)
+        metadata = store.catalog.get(group)
         segments = store.catalog.segments(group)
         previous = LogId(entry.term, entry.index - 1, entry.previous)
         batch: WriteBatch[Any]
         if replaces_log:
-            state, batch = state_from_record(record), WriteBatch(reset_to=previous, entries=[entry])
+            state, batch = (
+                state_from_metadata(metadata),
+                WriteBatch(reset_to=previous, entries=[entry]),
+            )
         else:
-            state = store.catalog.state(record)
+            state = store.catalog.state(metadata)
             batch = WriteBatch(truncate_from=entry.index, entries=[entry])
             if state.last_id != previous:
                 raise StorageMismatch("the log has changed since the plan was made", url=store.url)
-        state, identity = replace(state, hard_state=hard_state, snapshot=snapshot), record.identity
-        store_id, next_store_record = _successor(store, group)
-        plan = plan_batch(
-            batch, state, segments, store=store.record.store, identity=identity, url=store.url
+        state, identity = (
+            replace(state, hard_state=hard_state, snapshot=snapshot),
+            metadata.identity,
         )
-        state = replace(plan.new_state, revision=record.revision + 1)
-        meta = log_record.encode(state.record(store_id, identity))
+        store_id, next_store_metadata = _successor(store, group)
+        plan = plan_batch(
+            batch, state, segments, store=store.metadata.store, identity=identity, url=store.url
+        )
+        state = replace(plan.new_state, revision=metadata.revision + 1)
+        meta = log_metadata_codec.encode(state.metadata(store_id, identity))
         if replaces_log:
             # The mark may lie beyond the snapshot. After a crash, the new log would then seem corrupt.
-            store.acknowledge(group, Mark(previous, record.revision))
+            store.acknowledge(group, Mark(previous, metadata.revision))
             store.flush_watermark()
-        _replace_log(store, engine, replace(plan.change, meta=meta), next_store_record)
+        _replace_log(store, engine, replace(plan.change, meta=meta), next_store_metadata)
         store.acknowledge(group, state.mark)
         store.flush_watermark()
 
@@ -274,31 +282,35 @@ def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
     """Rewrite a store with its first key, if it still needs others. No log may be open."""
 
     def record_keys(*key_ids: str) -> None:
-        store.record = replace(store.record, key_ids=key_ids)
-        store.transact(engine, [Change(log=STORE_KEY, meta=store_record.encode(store.record))])
+        store.metadata = replace(store.metadata, key_ids=key_ids)
+        store.transact(
+            engine, [Change(log=STORE_KEY, meta=store_metadata_codec.encode(store.metadata))]
+        )
 
     new = store.keys[0].id
-    if previous := [each for each in store.record.key_ids if each != new]:
+    if previous := [each for each in store.metadata.key_ids if each != new]:
         record_keys(new, *previous)
         for change in engine.rewrites():
             store.transact(engine, [change])
         record_keys(new)
 
 
-def _successor(store: EngineStore, group: bytes) -> tuple[bytes, StoreRecord]:
-    """Return the store id for the record of a replaced log, and the store's own record afterwards.
+def _successor(store: EngineStore, group: bytes) -> tuple[bytes, StoreMetadata]:
+    """Return the store id for the metadata of a replaced log, and the store's own metadata afterwards.
 
     Both stay as they are if this process has the watermark, because it can update the mark itself.
     """
     if store.header is None and store.remote is not None:
-        return successor_store(store.catalog.engine, store.record, group, store.url)
-    return store.record.store, store.record
+        return successor_store(store.catalog.engine, store.metadata, group, store.url)
+    return store.metadata.store, store.metadata
 
 
-def _replace_log(store: EngineStore, engine: Engine, change: Change, record: StoreRecord) -> None:
-    """Commit a log's change and the store's own record in one transaction."""
+def _replace_log(
+    store: EngineStore, engine: Engine, change: Change, metadata: StoreMetadata
+) -> None:
+    """Commit a log's change and the store's own metadata in one transaction."""
     changes = [change]
-    if record != store.record:
-        changes.append(Change(log=STORE_KEY, meta=store_record.encode(record)))
+    if metadata != store.metadata:
+        changes.append(Change(log=STORE_KEY, meta=store_metadata_codec.encode(metadata)))
     store.transact(engine, changes)
-    store.record = record
+    store.metadata = metadata

@@ -250,19 +250,19 @@ def open_engine_store(
         readable = EncryptedEngine(inner, keys, peer, url) if keys else inner
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, HasEpoch):
-            record, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)
+            metadata, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)
         else:
             path = sidecars.watermark if sidecars is not None else None
-            record, watermark = claim(readable, peer, url, path)
+            metadata, watermark = claim(readable, peer, url, path)
         if watermark is not None:
             held.callback(watermark.close)
-        if is_new:  # The record is that of an earlier store in this place.
+        if is_new:  # The metadata is that of an earlier store in this place.
             sync_failure.remove()
         store = EngineStore(
             engine,
             key=key,
             url=url,
-            record=record,
+            metadata=metadata,
             watermark=watermark,
             released=held.close,
             sync_failure=sync_failure,

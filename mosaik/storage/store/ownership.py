@@ -24,7 +24,12 @@ from mosaik.primitives.old_release import IF_OLD_DATA
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import STORE_ID_SIZE
-from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, StoreRecord, store_record
+from mosaik.storage.store.format.metadata import (
+    STORE_KEY,
+    LogMetadata,
+    StoreMetadata,
+    store_metadata_codec,
+)
 from mosaik.storage.store.format.watermark import Header, Watermark
 
 #: The start of the log keys under which a built-in store's five `Storage` methods keep their data.
@@ -33,8 +38,8 @@ ADAPTED_PREFIX: Final = b"mosaik.storage.Storage\0\0"
 
 def claim(
     engine: Engine, peer: bytes, url: str, path: Path | None
-) -> tuple[StoreRecord, Watermark | None]:
-    """Check that a store belongs to this node, or stamp an empty one. Return its record and watermark.
+) -> tuple[StoreMetadata, Watermark | None]:
+    """Check that a store belongs to this node, or stamp an empty one. Return its metadata and watermark.
 
     The engine must be synced. ``path`` is that of the watermark, or None if the store has none.
     """
@@ -44,27 +49,27 @@ def claim(
             undo.callback(watermark.close)
             watermark.sync()
         if (blob := engine.meta(STORE_KEY)) is not None:
-            record = store_record.decode(blob, url=url)
-            _check_store(record, peer, watermark, path, url)
+            metadata = store_metadata_codec.decode(blob, url=url)
+            _check_store(metadata, peer, watermark, path, url)
         else:
             _require_empty(engine, watermark, path, url)
             key_ids = tuple(key.id for key in keys_in_use().keys[:1])
-            record = StoreRecord.new(os.urandom(STORE_ID_SIZE), peer, url, key_ids)
+            metadata = StoreMetadata.new(os.urandom(STORE_ID_SIZE), peer, url, key_ids)
             undo.close()
             # The watermark is created first, because a stamped store without one is refused.
             if path is not None:
-                watermark = Watermark.create(path, Header(record.store))
+                watermark = Watermark.create(path, Header(metadata.store))
                 undo.callback(watermark.close)
-            engine.commit([Change(log=STORE_KEY, meta=store_record.encode(record))])
+            engine.commit([Change(log=STORE_KEY, meta=store_metadata_codec.encode(metadata))])
         undo.pop_all()
-    return record, watermark
+    return metadata, watermark
 
 
 def read_owner(engine: Engine, url: str) -> bytes:
     """Return the id of the node that a store belongs to."""
     blob = engine.meta(STORE_KEY)
     if blob is not None:
-        return store_record.decode(blob, url=url).peer
+        return store_metadata_codec.decode(blob, url=url).peer
     _require_no_logs(engine, url)
     raise StorageUnavailable("there is no store", url=url)
 
@@ -79,7 +84,7 @@ def _require_no_logs(engine: Engine, url: str) -> None:
             url=url,
         )
     if keys:
-        raise CorruptEntry(0, "the store holds logs, but its own record is gone", url=url)
+        raise CorruptEntry(0, "the store holds logs, but its own metadata is gone", url=url)
 
 
 def _require_empty(
@@ -96,35 +101,35 @@ def _require_empty(
         )
 
 
-def new_log_record(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogRecord:
-    """Return the record of an empty log with a new store id, a successor of ``replaces`` if given."""
+def new_log_metadata(identity: LogIdentity, store: bytes, replaces: bytes = b"") -> LogMetadata:
+    """Return the metadata of an empty log with a new store id, a successor of ``replaces`` if given."""
     random = os.urandom(STORE_ID_SIZE)
     hard_state = HardState(store=next_store_id(replaces, random) if replaces else random)
-    return LogRecord(store=store, identity=identity, hard_state=hard_state)
+    return LogMetadata(store=store, identity=identity, hard_state=hard_state)
 
 
-def reset_log_record(old: LogRecord, store: bytes) -> LogRecord:
-    """Return the record of an empty log that replaces ``old``.
+def reset_log_metadata(old: LogMetadata, store: bytes) -> LogMetadata:
+    """Return the metadata of an empty log that replaces ``old``.
 
     A log that was used gets revision 1, so that `is_unused` stays False for it.
     """
     return replace(
-        new_log_record(old.identity, store, old.hard_state.store),
+        new_log_metadata(old.identity, store, old.hard_state.store),
         revision=0 if is_unused(old) else 1,
     )
 
 
-def is_unused(record: LogRecord) -> bool:
+def is_unused(metadata: LogMetadata) -> bool:
     """Return True if no entry, term, vote or bootstrap proposal was ever written to this log."""
-    return record == LogRecord(
-        record.store, record.identity, HardState(store=record.hard_state.store)
+    return metadata == LogMetadata(
+        metadata.store, metadata.identity, HardState(store=metadata.hard_state.store)
     )
 
 
 def _check_store(
-    record: StoreRecord, peer: bytes, watermark: Watermark | None, path: Path | None, url: str
+    metadata: StoreMetadata, peer: bytes, watermark: Watermark | None, path: Path | None, url: str
 ) -> None:
-    _check_peer(record, peer, url)
+    _check_peer(metadata, peer, url)
     if path is None:
         return
     if watermark is None:
@@ -137,19 +142,19 @@ def _check_store(
             ),
             url=url,
         )
-    if watermark.header.store != record.store:
+    if watermark.header.store != metadata.store:
         raise StorageMismatch(
             f"the watermark {path} belongs to store {watermark.header.store.hex()}, not to "
-            f"{record.store.hex()}; restore both from the same backup",
+            f"{metadata.store.hex()}; restore both from the same backup",
             part="store",
             url=url,
         )
 
 
-def _check_peer(record: StoreRecord, peer: bytes, url: str) -> None:
-    if record.peer != peer:
+def _check_peer(metadata: StoreMetadata, peer: bytes, url: str) -> None:
+    if metadata.peer != peer:
         raise StorageMismatch(
-            f"this store belongs to node {short(record.peer)}, not to {short(peer)}; give each node a "
+            f"this store belongs to node {short(metadata.peer)}, not to {short(peer)}; give each node a "
             f"store of its own, or this node its old key",
             part="peer",
             url=url,
@@ -166,16 +171,16 @@ def plain_identity(identity: LogIdentity) -> LogIdentity:
     )
 
 
-def check_identity(identity: LogIdentity, record: StoreRecord, url: str) -> None:
+def check_identity(identity: LogIdentity, metadata: StoreMetadata, url: str) -> None:
     """Check that a log's identity is well formed and names the store's node."""
     for name, value in (("group", identity.group), ("peer", identity.peer), ("key", identity.key)):
         if len(value) != DIGEST_SIZE:
             raise ValueError(f"the {name} of a log has {DIGEST_SIZE} bytes, not {len(value)}")
     if identity.group == STORE_KEY:
         raise ValueError("32 zero bytes are not a group")
-    if identity.peer != record.peer:
+    if identity.peer != metadata.peer:
         raise StorageMismatch(
-            f"this store belongs to node {short(record.peer)}; node {short(identity.peer)} asks for a "
+            f"this store belongs to node {short(metadata.peer)}; node {short(identity.peer)} asks for a "
             f"log in it",
             part="peer",
             url=url,

@@ -165,7 +165,7 @@ class Store:
         """Return the identities of all logs in the store.
 
         Raises:
-            CorruptEntry: An acknowledged log is missing, or its record is corrupt.
+            CorruptEntry: An acknowledged log is missing, or its metadata is corrupt.
         """
         return self._require_open().logs()
 

@@ -21,7 +21,7 @@ from mosaik.primitives.encryption import OVERHEAD
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.run import runs_of
-from mosaik.storage.store.format.metadata import LogRecord
+from mosaik.storage.store.format.metadata import LogMetadata
 from mosaik.storage.store.format.segments import (
     HEAD_SIZE,
     ReadSegments,
@@ -142,29 +142,31 @@ def has_hidden_start(segments: ReadSegments, last_pruned: LogId) -> bool:
     return bool(uncovered_segments(segments, last_pruned))
 
 
-def pruned_record(record: LogRecord, last_included: LogId, max_index: int) -> LogRecord:
-    """Return a log's record after a prune up to its snapshot. The log may have reached ``max_index``."""
-    following, starts = last_included.index + 1, record.term_starts
-    has_more = max(max_index, record.suspect, starts[-1][0] if starts else 0) >= following
+def pruned_metadata(metadata: LogMetadata, last_included: LogId, max_index: int) -> LogMetadata:
+    """Return a log's metadata after a prune up to its snapshot. The log may have reached ``max_index``."""
+    following, starts = last_included.index + 1, metadata.term_starts
+    has_more = max(max_index, metadata.suspect, starts[-1][0] if starts else 0) >= following
     return replace(
-        record,
+        metadata,
         last_pruned=last_included,
         # A term start proves that its entry existed, so there must be none beyond the end.
         term_starts=starts_from(starts, following) if has_more and starts else (),
-        suspect=record.suspect if record.suspect >= following else 0,
-        faulty_index=max(record.faulty_index, following) if has_more and record.faulty_index else 0,
-        revision=record.revision + 1,
+        suspect=metadata.suspect if metadata.suspect >= following else 0,
+        faulty_index=max(metadata.faulty_index, following)
+        if has_more and metadata.faulty_index
+        else 0,
+        revision=metadata.revision + 1,
     )
 
 
-def pruned_state(state: LogState, record: LogRecord) -> LogState:
-    """Return the state of an open log after `pruned_record` was stored."""
-    following = record.last_pruned.index + 1
+def pruned_state(state: LogState, metadata: LogMetadata) -> LogState:
+    """Return the state of an open log after `pruned_metadata` was stored."""
+    following = metadata.last_pruned.index + 1
     has_more = state.last_id.index >= following
     return replace(
         state,
-        last_pruned=record.last_pruned,
+        last_pruned=metadata.last_pruned,
         term_starts=starts_from(state.term_starts, following) if has_more else (),
         last_time_ms=state.last_time_ms if has_more else 0,
-        revision=record.revision,
+        revision=metadata.revision,
     )

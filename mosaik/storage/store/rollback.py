@@ -29,11 +29,11 @@ Replacing the logs of a rolled-back store
 -----------------------------------------
 A tool that runs on another machine cannot update the node's watermark, so it records the
 replacement in the store itself (`successor_store`). When it resets a log or forces a new cluster,
-that log's record gets a new store id. Once the last log has been replaced, the store adopts that
+that log's metadata gets a new store id. Once the last log has been replaced, the store adopts that
 id. The node then sees a different store, to which its marks do not apply. It keeps the old
 watermark in case the old store returns.
 
-As soon as the node writes such a log's record, the record names the store that holds it again, like
+As soon as the node writes such a log's metadata, the metadata names the store that holds it again, like
 any other.
 """
 
@@ -52,28 +52,33 @@ from mosaik.errors import CorruptEntry, StorageError
 from mosaik.storage.engine import Engine, HasEpoch
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.crash_recovery import is_complete
-from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_record, store_record
+from mosaik.storage.store.format.metadata import (
+    STORE_KEY,
+    StoreMetadata,
+    log_metadata_codec,
+    store_metadata_codec,
+)
 from mosaik.storage.store.format.watermark import Header, Watermark
 from mosaik.storage.store.ownership import claim
 
 
 def claim_remote_store(
     engine: Engine, remote: HasEpoch, peer: bytes, url: str, path: Path
-) -> tuple[StoreRecord, Watermark]:
+) -> tuple[StoreMetadata, Watermark]:
     """Check a remote store for a rollback, then `claim` it. ``remote`` is the same engine."""
     _adopt_newest_watermark(engine, remote, url, path)
     _compare(engine, remote, url, path)
-    record, watermark = claim(engine, peer, url, path)
+    metadata, watermark = claim(engine, peer, url, path)
     assert watermark is not None
     # Record the current epoch before the first write can happen in it.
     try:
         watermark.write_header(
-            Header(record.store, write_epoch=remote.last_write_epoch, open_epoch=remote.epoch)
+            Header(metadata.store, write_epoch=remote.last_write_epoch, open_epoch=remote.epoch)
         )
     except BaseException:
         watermark.close()
         raise
-    return record, watermark
+    return metadata, watermark
 
 
 def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
@@ -88,7 +93,7 @@ def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Pa
     current = _header_of(path)
     if current is None and path.exists():
         return  # The file is unreadable. The next attempt to open it reports why.
-    store = store_record.decode(blob, url=url).store
+    store = store_metadata_codec.decode(blob, url=url).store
     scheme = path.name.partition("-")[0]
     headers = [(_header_of(each), each) for each in path.parent.glob(f"{scheme}-*{path.suffix}")]
     candidates = [(header, each) for header, each in headers if header and header.store == store]
@@ -192,7 +197,7 @@ def _header_of(path: Path) -> Header | None:
 def _compare(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
     """Refuse a rolled-back store. Otherwise leave a watermark at ``path`` that `claim` can rely on."""
     blob = engine.meta(STORE_KEY)
-    store = store_record.decode(blob, url=url).store if blob is not None else None
+    store = store_metadata_codec.decode(blob, url=url).store if blob is not None else None
     watermark = Watermark.open(path)
     if watermark is not None:
         with closing(watermark):
@@ -230,22 +235,22 @@ def _unreplaced_logs(engine: Engine, store: bytes, url: str) -> list[bytes]:
 
 
 def successor_store(
-    engine: Engine, record: StoreRecord, group: bytes, url: str
-) -> tuple[bytes, StoreRecord]:
-    """Return the store id for a log that is being replaced, and the store's own record from then on.
+    engine: Engine, metadata: StoreMetadata, group: bytes, url: str
+) -> tuple[bytes, StoreMetadata]:
+    """Return the store id for a log that is being replaced, and the store's own metadata from then on.
 
     The store adopts the new id with its last log.
     """
     others = {store_id for other, store_id in _store_ids(engine, url) if other != group}
-    successors = others - {None, record.store}
+    successors = others - {None, metadata.store}
     successor = next(iter(successors), None) or os.urandom(STORE_ID_SIZE)
     if others - successors:  # Some logs have not been replaced yet.
-        return successor, record
-    return successor, msgspec.structs.replace(record, store=successor)
+        return successor, metadata
+    return successor, msgspec.structs.replace(metadata, store=successor)
 
 
 def _store_ids(engine: Engine, url: str) -> list[tuple[bytes, bytes | None]]:
-    """Return each log's group id and the store id in its record, or None if that is unreadable."""
+    """Return each log's group id and the store id in its metadata, or None if that is unreadable."""
     return [
         (group, _store_id_of(engine, group, url)) for group in engine.logs() if group != STORE_KEY
     ]
@@ -253,6 +258,6 @@ def _store_ids(engine: Engine, url: str) -> list[tuple[bytes, bytes | None]]:
 
 def _store_id_of(engine: Engine, group: bytes, url: str) -> bytes | None:
     try:
-        return log_record.decode(engine.meta(group) or b"", url=url).store
+        return log_metadata_codec.decode(engine.meta(group) or b"", url=url).store
     except CorruptEntry:
         return None

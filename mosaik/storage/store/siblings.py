@@ -9,7 +9,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.storage.engine import Engine
 from mosaik.storage.store.crash_recovery import last_stored_index, last_term
 from mosaik.storage.store.format.encrypted import EncryptedEngine
-from mosaik.storage.store.format.metadata import STORE_KEY, log_record, store_record
+from mosaik.storage.store.format.metadata import STORE_KEY, log_metadata_codec, store_metadata_codec
 
 #: A bootstrap writes the configuration and its outcome.
 _BOOTSTRAP_ENTRIES: Final = 2
@@ -55,22 +55,24 @@ def sibling_peers(engine: HasSiblings, group: bytes) -> set[bytes]:
     peers: set[bytes] = set()
     for url, other, _ in engine.siblings(group):
         with suppress(CorruptEntry, StorageMismatch):
-            peers.add(store_record.decode(other.meta(STORE_KEY) or b"", url=url).peer)
+            peers.add(store_metadata_codec.decode(other.meta(STORE_KEY) or b"", url=url).peer)
     return peers
 
 
 def _read(url: str, engine: Engine, group: bytes, keys: Keys) -> SiblingLog | None:
     try:
-        owner = store_record.decode(engine.meta(STORE_KEY) or b"", url=url)
+        owner = store_metadata_codec.decode(engine.meta(STORE_KEY) or b"", url=url)
         readable = EncryptedEngine(engine, keys, owner.peer, url) if owner.key_ids else engine
-        record = log_record.decode(readable.meta(group) or b"", url=url)
+        metadata = log_metadata_codec.decode(readable.meta(group) or b"", url=url)
     except (CorruptEntry, StorageMismatch) as error:
         # Each node may have its own encryption key. A segment begins with its last index in the clear.
         segment = engine.last_segment(group)
         last = int.from_bytes(segment[1][:8]) if segment else 0
         refusal = str(error) if isinstance(error, StorageMismatch) else ""
         return SiblingLog(0, last, url, group, refusal) if last > _BOOTSTRAP_ENTRIES else None
-    if not record.hard_state.first_command:
+    if not metadata.hard_state.first_command:
         return None
-    last = max(last_stored_index(record, readable.last_segment(group)), record.last_pruned.index)
-    return SiblingLog(last_term(record), last, url, group)
+    last = max(
+        last_stored_index(metadata, readable.last_segment(group)), metadata.last_pruned.index
+    )
+    return SiblingLog(last_term(metadata), last, url, group)

@@ -9,7 +9,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.store.format.metadata import LogRecord
+from mosaik.storage.store.format.metadata import LogMetadata
 from mosaik.storage.store.format.watermark import Mark
 
 TermStarts = tuple[tuple[int, int], ...]
@@ -23,7 +23,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
         last_time_ms: The timestamp of the last entry on its leader's clock, or 0 if it is unknown.
         has_corrupt_tail: The segments still hold corrupt bytes after ``last_id``. The next append
             removes or overwrites them.
-        revision: The number of times that the log's record has been written.
+        revision: The number of times that the log's metadata has been written.
         faulty_index: The index of a corrupt acknowledged entry whose segment is still stored, or 0.
     """
 
@@ -54,9 +54,9 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
         """True if corruption has cut the log off before the last entry of its snapshot."""
         return self.snapshot is not None and self.last_id.index < self.snapshot.last_included.index
 
-    def record(self, store: bytes, identity: LogIdentity) -> LogRecord:
-        """Return the record to store. It omits ``last_id``, which is read from the last segment."""
-        return LogRecord(
+    def metadata(self, store: bytes, identity: LogIdentity) -> LogMetadata:
+        """Return the metadata to store. It omits ``last_id``, which is read from the last segment."""
+        return LogMetadata(
             store=store,
             identity=identity,
             hard_state=self.hard_state,

@@ -66,10 +66,10 @@ from mosaik.storage.store.file_guard import FileGuard
 from mosaik.storage.store.fork_safety import close_engine
 from mosaik.storage.store.format.metadata import (
     STORE_KEY,
-    LogRecord,
-    StoreRecord,
-    log_record,
-    store_record,
+    LogMetadata,
+    StoreMetadata,
+    log_metadata_codec,
+    store_metadata_codec,
 )
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
 from mosaik.storage.store.format.sync_failure import SyncFailure
@@ -78,7 +78,7 @@ from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.ownership import (
     check_components,
     check_identity,
-    new_log_record,
+    new_log_metadata,
     plain_identity,
 )
 from mosaik.storage.store.repair import pruned_state
@@ -103,7 +103,7 @@ class EngineStore:
         *,
         key: str,
         url: str,
-        record: StoreRecord,
+        metadata: StoreMetadata,
         watermark: Watermark | None,
         released: Callable[[], None],
         sync_failure: SyncFailure | None = None,
@@ -114,7 +114,7 @@ class EngineStore:
         self.keys: Final = keys
         self.sync_failure: Final = sync_failure or SyncFailure(engine, None, url)
         self.url: Final = url
-        self.record = record
+        self.metadata = metadata
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine
         self.remote: Final = engine if isinstance(engine, HasEpoch) else None
@@ -147,7 +147,7 @@ class EngineStore:
     ) -> GroupLog[Any]:
         with self._lock:
             engine = self._require_usable()
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             identity = plain_identity(identity)
             if decode is not None:
                 self.decoders[identity.group] = decode
@@ -208,7 +208,7 @@ class EngineStore:
         """
         with self._lock, self.translate_errors():
             self._require_usable()
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             return self.catalog.first_corrupt(bytes(identity.group), index)
 
     def repair(self, identity: LogIdentity, entries: Sequence[Entry[Any]]) -> bool:
@@ -219,7 +219,7 @@ class EngineStore:
         """
         with self._lock:
             engine = self._require_usable()
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             with self.translate_errors():
                 change = self.catalog.plan_repair(bytes(identity.group), entries)
             if change is not None:
@@ -230,7 +230,7 @@ class EngineStore:
         """Read about ``limit`` bytes of entries, suspect or not, up to the first unreadable one."""
         with self._lock, self.translate_errors():
             self._require_usable()
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             return self.catalog.read_for_repair(bytes(identity.group), first, limit)
 
     def mark_faulty(self, identity: LogIdentity, first: int) -> bool:
@@ -241,7 +241,7 @@ class EngineStore:
         """
         with self._lock:
             engine, group = self._require_usable(), bytes(identity.group)
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             with self.translate_errors():
                 if self.catalog.is_covered_and_corrupt(group, first):
                     self._discard_covered(engine, group)
@@ -253,9 +253,9 @@ class EngineStore:
                     marked = self.catalog.plan_mark_faulty(group, first)
                 if marked is None:
                     return False
-            record, state = marked
-            self.transact(engine, [Change(log=group, meta=log_record.encode(record))])
-            slot = self._slots.setdefault(group, LogSlot(record.identity, state))
+            metadata, state = marked
+            self.transact(engine, [Change(log=group, meta=log_metadata_codec.encode(metadata))])
+            slot = self._slots.setdefault(group, LogSlot(metadata.identity, state))
             slot.state = state  # Every open handle of the log shares the slot.
             return True
 
@@ -266,17 +266,17 @@ class EngineStore:
         """
         with self._lock, self.translate_errors():
             engine = self._require_usable()
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             return self._discard_covered(engine, bytes(identity.group))
 
     def _discard_covered(self, engine: Engine, group: bytes) -> bool:
         if (planned := self.catalog.plan_discard_covered(group)) is None:
             return False
-        record, change = planned
+        metadata, change = planned
         self.transact(engine, [change])
         # The mark of a log that is not open stays: it may reveal corruption after the snapshot.
         if (slot := self._slots.get(group)) is not None:
-            slot.state = pruned_state(slot.state, record)
+            slot.state = pruned_state(slot.state, metadata)
             self.acknowledge(group, slot.state.mark)
         return True
 
@@ -370,14 +370,14 @@ class EngineStore:
             return self.catalog.with_key(key)
 
     def logs_with_commands(self) -> list[LogIdentity]:
-        """Return the logs that hold a command, pruned or not. It skips those with a corrupt record."""
+        """Return the logs that hold a command, pruned or not. It skips those with a corrupt metadata."""
         found: list[LogIdentity] = []
         with self._lock, self.translate_errors():
             self._require_usable()
             for group in self.catalog.groups():
                 with suppress(CorruptEntry):
-                    if (record := self.catalog.get(group)).hard_state.first_command:
-                        found.append(record.identity)
+                    if (metadata := self.catalog.get(group)).hard_state.first_command:
+                        found.append(metadata.identity)
         return found
 
     def sibling_logs(self, family: bytes) -> list[SiblingLog]:
@@ -402,16 +402,16 @@ class EngineStore:
             return set()
         with self._lock, self.translate_errors():
             self._require_usable()
-            return self.remote.meet(self.record.peer, peers)
+            return self.remote.meet(self.metadata.peer, peers)
 
     def record_data_dir(self, data_dir: Path) -> None:
         """Record where the node's other files are, so that a recovery needs only the store's URL."""
         with self._lock, suppress(StorageFull):  # The node must start, to prune its log.
-            record = replace(self.record, data_dir=os.fsencode(data_dir.absolute()))
-            if record != self.record:
-                change = Change(log=STORE_KEY, meta=store_record.encode(record))
+            metadata = replace(self.metadata, data_dir=os.fsencode(data_dir.absolute()))
+            if metadata != self.metadata:
+                change = Change(log=STORE_KEY, meta=store_metadata_codec.encode(metadata))
                 self.transact(self._require_usable(), [change])
-                self.record = record
+                self.metadata = metadata
 
     def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log."""
@@ -423,8 +423,8 @@ class EngineStore:
         """Return the last index of a log's snapshot, or 0. The log's entries may be corrupt."""
         with self._lock, self.translate_errors():
             self._require_usable()
-            record = self.catalog.find(bytes(group))
-            return record.snapshot.last_included.index if record and record.snapshot else 0
+            metadata = self.catalog.find(bytes(group))
+            return metadata.snapshot.last_included.index if metadata and metadata.snapshot else 0
 
     # -- Used by GroupLog -------------------------------------------------------------------------
 
@@ -455,22 +455,22 @@ class EngineStore:
         A snapshot file names its group, so ``snapshot`` replaces the log's in the same transaction.
         """
         with self._lock:
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             new = bytes(identity.group)
             engine = self._require_logs_closed(old, new)
-            record = self.catalog.get(old)
+            metadata = self.catalog.get(old)
             # Refuse a corrupt log: an interrupted move would lose the mark that reveals the corruption.
-            _ = self.catalog.state(record)
-            if snapshot is None and record.snapshot is not None and record.last_pruned.index:
+            _ = self.catalog.state(metadata)
+            if snapshot is None and metadata.snapshot is not None and metadata.last_pruned.index:
                 raise SnapshotUnavailable(
                     f"the log of group {short(old)} is pruned, so its snapshot must move to the new "
                     "group id with it; stop the node and run `mosaik log rebind`",
                     url=self.url,
                 )
-            moved = replace(record, identity=plain_identity(identity), snapshot=snapshot)
-            meta = log_record.encode(moved)
+            moved = replace(metadata, identity=plain_identity(identity), snapshot=snapshot)
+            meta = log_metadata_codec.encode(moved)
             self.catalog.expect(identity)
-            # Segments without a record are not a log yet. An interrupted move may have left some.
+            # Segments without metadata are not a log yet. An interrupted move may have left some.
             self.transact(engine, [Change(log=new, drop=True)])
             for segments in all_segments(self.catalog.segments(old)):
                 self.transact(engine, [Change(log=new, segments=segments)])
@@ -495,7 +495,7 @@ class EngineStore:
         """
         with self._lock:
             self._require_usable()
-            check_identity(identity, self.record, self.url)
+            check_identity(identity, self.metadata, self.url)
             with self.translate_errors():
                 old = self.catalog.find_unused(plain_identity(identity))
             if old is None:
@@ -507,9 +507,9 @@ class EngineStore:
                 del self._slots[old]
             if require is not None:
                 with self.translate_errors():
-                    record = self.catalog.get(old)
-                    state = self.catalog.state(record)
-                require(GroupLog(self, LogSlot(record.identity, state, read_only=True), None))
+                    metadata = self.catalog.get(old)
+                    state = self.catalog.state(metadata)
+                require(GroupLog(self, LogSlot(metadata.identity, state, read_only=True), None))
             self.move_log(old, identity)
         message = "%s: the log of group %s was never used, and now is that of group %s"
         _logger.info(message, self.url, short(old), short(identity.group))
@@ -537,7 +537,7 @@ class EngineStore:
             if not (can_wait and stored is not None and stored.snapshot == state.snapshot):
                 # Skip the revision that the write in flight may have used on that server.
                 state = replace(state, revision=known.revision + 2)
-                meta = log_record.encode(state.record(self.record.store, identity))
+                meta = log_metadata_codec.encode(state.metadata(self.metadata.store, identity))
                 self.catalog.expect(identity)
                 self.transact(engine, [Change(log=group, meta=meta)])
             self._slots[group] = LogSlot(identity, state)
@@ -545,39 +545,39 @@ class EngineStore:
         _logger.error(message, self.url, short(group), state.last_id.index, known.last_id.index)
 
     def _open(self, engine: Engine, identity: LogIdentity) -> LogSlot:
-        record = self.catalog.find(identity.group) or self._create_log(engine, identity)
+        metadata = self.catalog.find(identity.group) or self._create_log(engine, identity)
         if self.sync_failure.is_untrusted:
-            if known := self.sync_failure.acknowledged(record, self.catalog.mark(identity.group)):
+            if known := self.sync_failure.acknowledged(metadata, self.catalog.mark(identity.group)):
                 self.resume_log(known)
             if resumed := self._slots.get(identity.group):
                 return resumed
-        state = self.catalog.state(record)
+        state = self.catalog.state(metadata)
         if state.ends_before_snapshot and self._discard_covered(engine, identity.group):
             # The suspect tail began among the entries that the snapshot replaces.
-            record = self.catalog.get(identity.group)
-            state = self.catalog.state(record)
-        if state.suspect is not None and state.suspect.end > record.suspect:
-            new_record, new_state = record_suspect_range(record, state)
-            meta = log_record.encode(new_record)
+            metadata = self.catalog.get(identity.group)
+            state = self.catalog.state(metadata)
+        if state.suspect is not None and state.suspect.end > metadata.suspect:
+            new_metadata, new_state = record_suspect_range(metadata, state)
+            meta = log_metadata_codec.encode(new_metadata)
             try:
                 self.transact(engine, [Change(log=identity.group, meta=meta)])
             except StorageFull:
                 # The first batch will record the range. Until then the mark and the segments do not
                 # change, so the next open would derive the same range.
-                return LogSlot(record.identity, state)
+                return LogSlot(metadata.identity, state)
             state = new_state
         # Consensus relies on everything that the log returns, even if it was never acknowledged.
-        self.acknowledge(record.identity.group, state.mark)
-        return LogSlot(record.identity, state)
+        self.acknowledge(metadata.identity.group, state.mark)
+        return LogSlot(metadata.identity, state)
 
-    def _create_log(self, engine: Engine, identity: LogIdentity) -> LogRecord:
+    def _create_log(self, engine: Engine, identity: LogIdentity) -> LogMetadata:
         self.catalog.check_new_log(identity)
         self.catalog.expect(identity)
-        record = new_log_record(identity, self.record.store)
-        meta = log_record.encode(record)
-        # An interrupted move may have left segments without a record.
+        metadata = new_log_metadata(identity, self.metadata.store)
+        meta = log_metadata_codec.encode(metadata)
+        # An interrupted move may have left segments without metadata.
         self.transact(engine, [Change(log=identity.group, drop=True, meta=meta)])
-        return record
+        return metadata
 
     def _slot_of(self, log: GroupLog[Any]) -> LogSlot:
         if log.store is not self:
@@ -645,7 +645,7 @@ class EngineStore:
                     batch,
                     slot.state,
                     self.catalog.segments(group),
-                    store=self.record.store,
+                    store=self.metadata.store,
                     identity=slot.identity,
                     url=self.url,
                 )
@@ -673,7 +673,7 @@ class EngineStore:
         """Record what an untrusted store is about to acknowledge, so that no loss of it goes unnoticed."""
         try:
             for slot in slots:
-                self.sync_failure.save(slot, self.record.store)
+                self.sync_failure.save(slot, self.metadata.store)
             if self._watermark is not None:
                 self._watermark.flush()
         except OSError as error:  # Not `StorageFull`, even for a full disk: the batch is written.

@@ -170,4 +170,6 @@ def _check_entries(
             continue
         for index in indices:
             if (term := log.term_at(index)) != run.term:
-                yield Finding(index, index, f"it has term {run.term}, the log's record says {term}")
+                yield Finding(
+                    index, index, f"it has term {run.term}, the log's metadata says {term}"
+                )

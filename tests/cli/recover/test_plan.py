@@ -210,7 +210,7 @@ def test_plan_lists_unreadable_store_with_its_problem(tmp_path: Path, capsys: Ca
     assert main(["recover", "plan", *urls, "-o", str(file)]) == 0
     out = capsys.readouterr().out
     assert f"{urls[0]} is unusable: it cannot be opened: " in out
-    assert f"{urls[1]} is unusable: corrupt: the record of the log" in out
+    assert f"{urls[1]} is unusable: corrupt: the metadata of the log" in out
     plan = plan_from_bytes(file.read_bytes())
     assert plan.chosen == urls[2]
     assert apply_plan(plan, urls[2])

@@ -17,7 +17,7 @@ from mosaik.storage.engine import Change
 from mosaik.storage.store import catalog, crash_recovery
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import segments
-from mosaik.storage.store.format.metadata import LogRecord, log_record
+from mosaik.storage.store.format.metadata import LogMetadata, log_metadata_codec
 from mosaik.storage.store.state import LogSlot, LogState
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug
@@ -77,11 +77,11 @@ def all_disks_are_wiped(patch: pytest.MonkeyPatch) -> None:
 def wiped_store_reuses_its_id(patch: pytest.MonkeyPatch) -> None:
     """A new store gets the id of the lost one, so the node can vote twice."""
 
-    def new_log_record(identity: LogIdentity, store: bytes) -> LogRecord:
+    def new_log_metadata(identity: LogIdentity, store: bytes) -> LogMetadata:
         hard_state = HardState(store=identity.peer[:16])
-        return LogRecord(store=store, identity=identity, hard_state=hard_state)
+        return LogMetadata(store=store, identity=identity, hard_state=hard_state)
 
-    patch.setattr(store_module, "new_log_record", new_log_record)
+    patch.setattr(store_module, "new_log_metadata", new_log_metadata)
 
 
 @bug(
@@ -121,10 +121,10 @@ def lost_entries_are_not_detected(patch: pytest.MonkeyPatch) -> None:
 def lost_vote_is_not_detected(patch: pytest.MonkeyPatch) -> None:
     """Recovery does not compare the version of the hard state with the watermark."""
 
-    def describe_stale_record(*_: Any) -> str:
+    def describe_stale_metadata(*_: Any) -> str:
         return ""
 
-    patch.setattr(crash_recovery, "describe_stale_record", describe_stale_record)
+    patch.setattr(crash_recovery, "describe_stale_metadata", describe_stale_metadata)
 
 
 @bug(Property.STORE_CONTRACT, seeds=5)
@@ -162,8 +162,10 @@ def corrupt_tail_is_truncated_on_open(patch: pytest.MonkeyPatch) -> None:
     def open_log(store: Any, engine: SimEngine, identity: LogIdentity) -> LogSlot:
         slot: LogSlot = original(store, engine, identity)
         if slot.state.suspect is not None:
-            record = store.catalog.get(identity.group)
-            meta = log_record.encode(msgspec.structs.replace(record, suspect=0, faulty_index=0))
+            metadata = store.catalog.get(identity.group)
+            meta = log_metadata_codec.encode(
+                msgspec.structs.replace(metadata, suspect=0, faulty_index=0)
+            )
             end = slot.state.last_id.index
             engine.commit([Change(log=identity.group, delete_from=end + 1, meta=meta)])
         return slot

@@ -82,7 +82,7 @@ class DiskData(MemoryEngine):
         self._logs[log].put(first, mutated)
 
     def group_logs(self) -> list[bytes]:
-        """Return the keys of all group logs, without the store's own record."""
+        """Return the keys of all group logs, without the store's own metadata."""
         return [key for key in self.logs() if key != STORE_KEY]
 
     def segment_starts(self, log: bytes) -> list[int]:

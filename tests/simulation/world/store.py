@@ -32,13 +32,13 @@ class SimStore(EngineStore):
     def __init__(self, context: RunContext, node: MonitoredNode, disk: SimDisk) -> None:
         engine = SimEngine(disk)
         with translate_open_errors(disk.url):  # as every backend does
-            record, watermark = claim(engine, node.peer, disk.url, disk.watermark)
+            metadata, watermark = claim(engine, node.peer, disk.url, disk.watermark)
         assert watermark is not None
         super().__init__(
             engine,
             key=disk.url,
             url=disk.url,
-            record=record,
+            metadata=metadata,
             watermark=watermark,
             released=watermark.close,
         )

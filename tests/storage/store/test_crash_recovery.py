@@ -17,7 +17,7 @@ from mosaik.primitives.run import runs_of
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store import catalog, crash_recovery
 from mosaik.storage.store.crash_recovery import recover
-from mosaik.storage.store.format.metadata import LogRecord
+from mosaik.storage.store.format.metadata import LogMetadata
 from mosaik.storage.store.format.segments import HEAD_SIZE, ReadSegments, pack, valid_prefix
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.log import GroupLog
@@ -97,14 +97,14 @@ def test_planted_bug_that_ignores_watermark_is_caught(
 ) -> None:
     # Planted bug: recovery accepts the engine's log without comparing it with the mark.
     def recover_without_mark(
-        record: LogRecord,
+        metadata: LogMetadata,
         segments: ReadSegments,
         last_segment: tuple[int, bytes] | None,
         mark: Mark,
         *,
         url: str,
     ) -> LogState:
-        return recover(record, segments, last_segment, Mark(), url=url)
+        return recover(metadata, segments, last_segment, Mark(), url=url)
 
     monkeypatch.setattr(catalog, "recover", recover_without_mark)
     with pytest.raises(pytest.fail.Exception):
@@ -173,7 +173,7 @@ def test_open_detects_lost_batch_that_appended_nothing(kind: str, tmp_path: Path
 def test_planted_bug_that_omits_revision_from_mark_is_caught(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Planted bug: the mark has the log's last entry, but not the record's revision.
+    # Planted bug: the mark has the log's last entry, but not the metadata's revision.
     monkeypatch.setattr(LogState, "mark", property(lambda state: Mark(state.last_id)))
     with pytest.raises(pytest.fail.Exception):
         assert_lost_batch_is_detected(tmp_path, CHANGES[kind])
@@ -287,11 +287,11 @@ def test_planted_bug_that_does_not_store_suspect_term_loses_it(
 ) -> None:
     def record_without_suspect_term(
         state: LogState, store_id: bytes, identity: LogIdentity
-    ) -> LogRecord:
+    ) -> LogMetadata:
         return msgspec.structs.replace(before(state, store_id, identity), suspect_term=0)
 
-    before = LogState.record
-    monkeypatch.setattr(LogState, "record", record_without_suspect_term)
+    before = LogState.metadata
+    monkeypatch.setattr(LogState, "metadata", record_without_suspect_term)
     assert suspect_terms_across_reopens(stored) == [5, 1, 1]
 
 
@@ -423,7 +423,7 @@ def test_open_detects_corrupt_log_record(stored: StoredLog) -> None:
     blob = bytearray(stored.disk.cache[LOG, -1])
     blob[-1] ^= 1
     stored.disk.cache[LOG, -1] = bytes(blob)
-    with pytest.raises(CorruptEntry, match="record of the log"):
+    with pytest.raises(CorruptEntry, match="metadata of the log"):
         stored.open()
 
 
@@ -460,7 +460,7 @@ def test_batch_with_out_of_range_position_is_refused(tmp_path: Path) -> None:
 
 
 def test_open_accepts_corrupt_tail_that_became_readable(stored: StoredLog) -> None:
-    """A read error can be transient. The tail began a term, which a later vote removed from the record."""
+    """A read error can be transient. The tail began a term, which a later vote removed from the metadata."""
     store, log = stored.open()
     run = entries(3, log.last_id, term=5)
     log.append(run)

@@ -18,7 +18,7 @@ from mosaik.errors import (
 from mosaik.storage import open_storage
 from mosaik.storage.store import catalog, ownership
 from mosaik.storage.store.format import metadata
-from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord
+from mosaik.storage.store.format.metadata import STORE_KEY, StoreMetadata
 from tests.storage.support import (
     OTHER,
     PEER,
@@ -136,7 +136,7 @@ def test_logs_without_store_record_are_refused(disk: Disk, tmp_path: Path) -> No
     store.log(identity())
     store.close()
     del disk.cache[STORE_KEY, -1]
-    with pytest.raises(CorruptEntry, match="its own record is gone"):
+    with pytest.raises(CorruptEntry, match="its own metadata is gone"):
         open_disk(disk, tmp_path)
 
 
@@ -182,11 +182,11 @@ def test_store_of_newer_format_is_refused(
 
 def test_bit_flip_in_format_version_is_reported_as_corruption() -> None:
     """The error must not tell the user to install a newer version."""
-    written = metadata.store_record.encode(StoreRecord.new(b"s" * 16, b"p" * 32, "disk"))
+    written = metadata.store_metadata_codec.encode(StoreMetadata.new(b"s" * 16, b"p" * 32, "disk"))
     for bit in range(16):
         changed = int.from_bytes(written[:2]) ^ 1 << bit
         with pytest.raises(CorruptEntry, match="checksum"):
-            metadata.store_record.decode(changed.to_bytes(2) + written[2:], url="disk")
+            metadata.store_metadata_codec.decode(changed.to_bytes(2) + written[2:], url="disk")
 
 
 def test_corrupt_record_error_names_its_group(disk: Disk, tmp_path: Path) -> None:
@@ -197,7 +197,7 @@ def test_corrupt_record_error_names_its_group(disk: Disk, tmp_path: Path) -> Non
     disk.cache[identity("a").group, -1] = bytes(90)
     store = open_disk(disk, tmp_path)
     for ask in (lambda: store.log(identity("b")), store.logs):
-        with pytest.raises(CorruptEntry, match=f"group {short(identity('a').group)}: the record"):
+        with pytest.raises(CorruptEntry, match=f"group {short(identity('a').group)}: the metadata"):
             ask()
     store.close()
 

@@ -60,7 +60,7 @@ CAUGHT_BY = {
     "holds-back": ("READ-01", "entries acknowledged in batches of 7, a read saw 4"),
     "ignores-short-writes": ("ERR-12", "after a short write: expected step 9, observed"),
     "keeps-no-mark": ("CORR-01", "but observed the state of step 0"),
-    "keeps-tails": ("LOG-13", "the log's record knows no such term there"),
+    "keeps-tails": ("LOG-13", "the log's metadata knows no such term there"),
     "keeps-torn-writes": (
         "ERR-12",
         "StorageFull and an acknowledged retry: expected step 9, observed the state of step 8",
@@ -83,7 +83,7 @@ CAUGHT_BY = {
             "after the open"
         ),
     ),
-    "shares-rows": ("KILL-01", "the log's record knows no such term there"),
+    "shares-rows": ("KILL-01", "the log's metadata knows no such term there"),
     "splits-batches": ("POWER-03", "was acknowledged, but observed a storage error: CorruptEntry"),
     "swallows-errors": (
         "ERR-01",

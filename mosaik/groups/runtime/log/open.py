@@ -437,7 +437,7 @@ def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) 
 
 
 def _require_encryption(node: HostNode, store: EngineStore) -> None:
-    if node.encryption_keys and store.record.key_ids != (node.encryption_keys[0].id,):
+    if node.encryption_keys and store.metadata.key_ids != (node.encryption_keys[0].id,):
         raise ConfigError(
             f"{store.url} was opened without this node's encryption key; close it, and pass its URL "
             "or its `Storage` to with_log_storage"

@@ -35,7 +35,12 @@ from mosaik.primitives.encryption import keys_in_use, require_key
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.saved_copy import copy_synced
 from mosaik.storage.store.format.encrypted import decrypt_meta, decrypt_segment
-from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record, store_record
+from mosaik.storage.store.format.metadata import (
+    STORE_KEY,
+    LogMetadata,
+    log_metadata_codec,
+    store_metadata_codec,
+)
 from mosaik.storage.store.format.segments import is_valid_segment
 from mosaik.storage.store.format.watermark import Mark, Watermark
 
@@ -60,13 +65,13 @@ _UNREADABLE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQL
 
 
 class _Log(NamedTuple):
-    record: LogRecord
+    metadata: LogMetadata
     end: int
     newest_segment: int
 
     @property
     def progress(self) -> tuple[int, int]:
-        return self.record.revision, self.end
+        return self.metadata.revision, self.end
 
 
 class _View:
@@ -86,7 +91,7 @@ class _View:
             self._read_logs(dict(driver.execute(_METAS).fetchall()), url)
 
     def _read_logs(self, metas: dict[bytes, bytes], url: str) -> None:
-        owner = store_record.decode(metas.pop(STORE_KEY, b""), url=url)
+        owner = store_metadata_codec.decode(metas.pop(STORE_KEY, b""), url=url)
         self.store = owner.store
         self._peer = owner.peer
         keys = keys_in_use().keys if owner.key_ids else ()
@@ -94,10 +99,10 @@ class _View:
         for group, stored in metas.items():
             with _ignoring_corruption(), closing(self._driver.execute(_RANGES, (group,))) as ranges:
                 meta = decrypt_meta(keys, owner.peer, group, stored) if keys else stored
-                record = log_record.decode(meta or b"", url=url)
+                metadata = log_metadata_codec.decode(meta or b"", url=url)
                 first, last = ranges.fetchone() or (0, b"")
-                end = max(int.from_bytes(last), record.last_pruned.index)
-                self.logs[group] = _Log(record, end, first)
+                end = max(int.from_bytes(last), metadata.last_pruned.index)
+                self.logs[group] = _Log(metadata, end, first)
 
     def has_entries_after(self, group: bytes, index: int) -> bool:
         """Return whether a log has no gap between an index and its end."""
@@ -172,7 +177,7 @@ def _is_shortened(group: bytes, alone: _View, merged: _View) -> bool:
     old, new = alone.logs[group], merged.logs.get(group)
     if new is None:
         return True
-    before, after = old.record.hard_state, new.record.hard_state
+    before, after = old.metadata.hard_state, new.metadata.hard_state
     if before.store != after.store:  # A reset starts the count again.
         return is_successor(before.store, after.store)
     return new.progress < old.progress and not before.is_unfinished_copy

@@ -1,1 +1,1 @@
-"""The stored formats: segments of entries, metadata records, and the watermark file."""
+"""The stored formats: segments of entries, metadata, and the watermark file."""

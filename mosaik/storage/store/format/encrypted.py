@@ -11,7 +11,7 @@ A segment that fails authentication is presented with zeros in place of its reco
 it like any other corrupt segment, and knows from the head how many entries are affected. No unauthenticated
 record is ever returned.
 
-The store's own record is not encrypted. It has a checksum, and lists the id of every key that the store's
+The store's own metadata is not encrypted. It has a checksum, and lists the id of every key that the store's
 data may need. So a wrong key is refused before any log is read. To change the key, the new id is added to
 that list, everything is rewritten, and the old id is removed. The next open completes an interrupted change.
 """
@@ -27,7 +27,7 @@ from mosaik.primitives.encryption import Keys, keys_in_use, require_key
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Adapter, Change, Engine
 from mosaik.storage.store.fork_safety import close_engine
-from mosaik.storage.store.format.metadata import STORE_KEY, store_record
+from mosaik.storage.store.format.metadata import STORE_KEY, store_metadata_codec
 from mosaik.storage.store.format.segments import (
     HEAD_SIZE,
     all_segments,
@@ -43,7 +43,7 @@ def keys_for(engine: Engine, url: str) -> Keys:
         return keys
     needed = [
         require_key(keys, each, "the store", url)
-        for each in store_record.decode(blob, url=url).key_ids
+        for each in store_metadata_codec.decode(blob, url=url).key_ids
     ]
     if as_found:
         return (needed[0], *(key for key in keys if key is not needed[0])) if needed else ()
@@ -80,7 +80,7 @@ class EncryptedEngine:
         if stored is None or log == STORE_KEY:
             return stored
         if (meta := decrypt_meta(self._keys, self._peer, log, stored)) is None:
-            raise CorruptEntry(0, "the record of the log fails authentication", url=self._url)
+            raise CorruptEntry(0, "the metadata of the log fails authentication", url=self._url)
         return meta
 
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:

@@ -1,14 +1,14 @@
-"""The records that are stored as an engine's metas: one for the store and one for each log.
+"""The metadata of a store and of each of its logs, which an engine keeps as its metas.
 
-A record consists of the format version (2 bytes), a CRC-32 (4 bytes) and a MessagePack body. The
+Each meta consists of the format version (2 bytes), a CRC-32 (4 bytes) and a MessagePack body. The
 version is outside the body, so that a newer format is recognized whatever it changes. The checksum
 is needed because not every engine has its own. It is seeded with the version, so that a flipped bit
 in the version is reported as corruption and not as a newer format.
 
-The version in the store's own record is the format of the whole store, so a release refuses a store
-in a format that it does not know. A log's record and the watermark have versions of their own.
+The version in the store's own metadata is the format of the whole store, so a release refuses a store
+in a format that it does not know. A log's metadata and the watermark have versions of their own.
 
-The records are encoded as arrays: never reorder their fields.
+The body is an array: never reorder the fields.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from mosaik.storage.contract import LogIdentity
 
 #: The store format that this release reads and writes.
 FORMAT: Final = 3
-#: The log key under which the store's own record is kept. No group has this id.
+#: The log key under which the store's own metadata is kept. No group has this id.
 STORE_KEY: Final = bytes(32)
 
 T = TypeVar("T")
 _HEAD: Final = struct.Struct(">HI")
 
 
-class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
+class StoreMetadata(msgspec.Struct, frozen=True, array_like=True):
     """A store's id, 16 random bytes chosen at its creation, and its URL then, which is only informational.
 
     ``key_ids`` names the encryption keys that the store needs, the one for new data first.
@@ -50,20 +50,22 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
     data_dir: bytes = b""
 
     @classmethod
-    def new(cls, store: bytes, peer: bytes, url: str, key_ids: tuple[str, ...] = ()) -> StoreRecord:
+    def new(
+        cls, store: bytes, peer: bytes, url: str, key_ids: tuple[str, ...] = ()
+    ) -> StoreMetadata:
         return cls(store, peer, url, FORMAT, key_ids)
 
 
-class LogRecord(msgspec.Struct, frozen=True, array_like=True):
+class LogMetadata(msgspec.Struct, frozen=True, array_like=True):
     """Everything that is stored about a log apart from its entries.
 
     Attributes:
-        store: The id of the store in which the record was written.
+        store: The id of the store in which the metadata was written.
         term_starts: The ``(first index, term)`` of each run of entries with the same term.
         suspect: The last index of a corrupt tail that is not yet fully overwritten, or 0.
         suspect_term: The highest term that an entry of that tail may have had.
-        revision: The number of times that the record has been written. The watermark uses it to
-            detect a stale record.
+        revision: The number of times that the metadata has been written. The watermark uses it to
+            detect stale metadata.
         faulty_index: The index of a corrupt acknowledged entry, or 0. That entry and all later ones
             are suspect.
     """
@@ -80,27 +82,27 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     faulty_index: int = 0
 
 
-class RecordCodec(Generic[T]):
-    """The encoder and decoder of one type of record. ``name`` says what it describes, for messages."""
+class MetadataCodec(Generic[T]):
+    """The encoder and decoder of one type of metadata. ``name`` says what it describes, for messages."""
 
     def __init__(self, of: type[T], name: str, version: Callable[[], int] = lambda: 1) -> None:
         self._version = version
         self._codec: Codec[T] = PlainCodec(of, limit=32 * 1024 * 1024)
         self._name: Final = name
 
-    def encode(self, record: T) -> bytes:
-        """Encode a record with its version and a checksum."""
-        version, body = self._version(), self._codec.encode(record)
+    def encode(self, metadata: T) -> bytes:
+        """Encode metadata with its version and a checksum."""
+        version, body = self._version(), self._codec.encode(metadata)
         return _HEAD.pack(version, _checksum(version, body)) + body
 
     def decode(self, blob: bytes, *, url: str) -> T:
-        """Decode a record."""
+        """Decode metadata."""
         if len(blob) < _HEAD.size:
-            raise CorruptEntry(0, f"the record of the {self._name} is cut short", url=url)
+            raise CorruptEntry(0, f"the metadata of the {self._name} is cut short", url=url)
         version, checksum = _HEAD.unpack_from(blob)
         body = blob[_HEAD.size :]
         if _checksum(version, body) != checksum:
-            raise CorruptEntry(0, f"the record of the {self._name} fails its checksum", url=url)
+            raise CorruptEntry(0, f"the metadata of the {self._name} fails its checksum", url=url)
         if version > FORMAT:
             raise StorageMismatch(
                 f"the store has format {version}; this mosaik reads up to {FORMAT}. "
@@ -112,25 +114,25 @@ class RecordCodec(Generic[T]):
         try:
             return self._codec.decode(body)
         except CodecError as error:
-            raise CorruptEntry(0, f"the record of the {self._name}: {error}", url=url) from error
+            raise CorruptEntry(0, f"the metadata of the {self._name}: {error}", url=url) from error
 
 
-class _LogRecordCodec(RecordCodec[LogRecord]):
-    def decode(self, blob: bytes, *, url: str) -> LogRecord:
+class _LogMetadataCodec(MetadataCodec[LogMetadata]):
+    def decode(self, blob: bytes, *, url: str) -> LogMetadata:
         """Also refuse a later log format, before an unknown kind of entry is taken for corruption."""
-        record = super().decode(blob, url=url)
-        if record.hard_state.log_format > LOG_FORMAT:
+        metadata = super().decode(blob, url=url)
+        if metadata.hard_state.log_format > LOG_FORMAT:
             raise StorageMismatch(
-                f"a log has format {record.hard_state.log_format}; this mosaik reads up to "
+                f"a log has format {metadata.hard_state.log_format}; this mosaik reads up to "
                 f"{LOG_FORMAT}. Install the newer version that wrote it",
                 url=url,
             )
-        return record
+        return metadata
 
 
 def _checksum(version: int, body: bytes) -> int:
     return crc32(body, (version - 1) & 0xFFFFFFFF)
 
 
-store_record: Final = RecordCodec(StoreRecord, "store", lambda: FORMAT)
-log_record: Final = _LogRecordCodec(LogRecord, "log")
+store_metadata_codec: Final = MetadataCodec(StoreMetadata, "store", lambda: FORMAT)
+log_metadata_codec: Final = _LogMetadataCodec(LogMetadata, "log")

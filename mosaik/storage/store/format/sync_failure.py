@@ -10,7 +10,7 @@ store stays *untrusted* for as long as it is used, and a directory beside its wa
 An untrusted store keeps its log, term and vote, and goes on working. Two rules make that safe:
 
 - No entry is committed unless a trusted store has it (`mosaik.consensus.faults.sync_failure`).
-- The replica knows exactly what its store loses. Before a batch is acknowledged, the log's record is saved
+- The replica knows exactly what its store loses. Before a batch is acknowledged, the log's metadata is saved
   in the directory and the watermark is flushed. After a loss, `EngineStore.resume_log` restores the term
   and vote from there, and makes the missing entries a suspect tail, which a leader sends again.
 
@@ -39,7 +39,7 @@ from mosaik.errors import MosaikError, StorageFull
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Adapter, Engine
-from mosaik.storage.store.format.metadata import LogRecord, log_record
+from mosaik.storage.store.format.metadata import LogMetadata, log_metadata_codec
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.state import LogSlot, LogState
 
@@ -128,20 +128,20 @@ class SyncFailure:
         del _failed[self._key]
 
     def save(self, slot: LogSlot, store: bytes) -> None:
-        """Save a log's record durably, if it has changed."""
+        """Save a log's metadata durably, if it has changed."""
         group, state = slot.identity.group, slot.state
         version = state.hard_state.store, state.revision
         if self.directory is not None and self._saved.get(group) != version:
-            record = state.record(store, slot.identity)
-            _replace_file(self.directory / group.hex(), log_record.encode(record))
+            metadata = state.metadata(store, slot.identity)
+            _replace_file(self.directory / group.hex(), log_metadata_codec.encode(metadata))
             self._saved[group] = version
 
-    def acknowledged(self, stored: LogRecord, mark: Mark) -> LogSlot | None:
+    def acknowledged(self, stored: LogMetadata, mark: Mark) -> LogSlot | None:
         """Return a log as it was last acknowledged; None if that was not saved or a tool has replaced it."""
         path = self.directory / stored.identity.group.hex() if self.directory else None
         if path is None or not path.exists():
             return None
-        saved = log_record.decode(path.read_bytes(), url=self._url)
+        saved = log_metadata_codec.decode(path.read_bytes(), url=self._url)
         if saved.hard_state.store != stored.hard_state.store:
             return None
         last = max(mark.last_id, saved.last_pruned, key=lambda each: each.index)

@@ -5,7 +5,7 @@ Theory of operation
 Some engines recover from corruption by silently dropping what they cannot read. To detect that, the
 watermark keeps a *mark* for each log, with the id of its last acknowledged entry. A log that ends
 before that entry, or has another entry there, is refused. A lost vote or truncation does not
-shorten the log, so the mark also has the revision of the log's record, and an older record is
+shorten the log, so the mark also has the revision of the log's metadata, and older metadata is
 refused.
 
 The file is a sequence of pairs of slots. Pair 0 is the header, which describes the store. Every
@@ -75,7 +75,7 @@ class Header(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """The last entry and record revision of a log that are known to have been acknowledged."""
+    """The last entry and metadata revision of a log that are known to have been acknowledged."""
 
     last_id: LogId = LogId()
     revision: int = 0
@@ -244,7 +244,7 @@ class Watermark:
     def lower(self, log: bytes, to: Mark) -> None:
         """Lower a log's mark durably. Call this before removing entries that the mark covers.
 
-        ``to`` is the last entry that will remain, with the record's current revision. The next revision
+        ``to`` is the last entry that will remain, with the metadata's current revision. The next revision
         would cause a false alarm if the transaction never commits.
         """
         if log in self._pending:

@@ -101,6 +101,6 @@ def delete_empties_other_logs(_: Original, store: EngineStore, slot: LogSlot) ->
     _delete_log(store, slot, *emptied, Change(log=slot.identity.group, meta=b""))
 
 
-@caught_by("GROUP-03", "the same store id", (store_module, "new_log_record"))
+@caught_by("GROUP-03", "the same store id", (store_module, "new_log_metadata"))
 def deleted_log_keeps_its_store_id(original: Original, identity: LogIdentity, store: bytes) -> Any:
     return replace(original(identity, store), hard_state=HardState(store=identity.group[:16]))

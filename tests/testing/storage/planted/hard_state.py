@@ -11,7 +11,7 @@ from mosaik.primitives.hard_state import HardState
 from mosaik.storage import Change
 from mosaik.storage.store import batch as planning
 from mosaik.storage.store.batch import _Draft
-from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
+from mosaik.storage.store.format.metadata import LogMetadata, MetadataCodec
 from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, caught_by, missing_check
@@ -87,11 +87,11 @@ def new_incarnation_cannot_lower_the_term(
         raise planning._BatchError("the term goes back")
 
 
-@caught_by("HARD-06", "after reopening read back", (RecordCodec, "encode"))
-def acked_positions_are_not_stored(original: Original, codec: Any, record: Any) -> Any:
-    if isinstance(record, LogRecord):
-        record = replace(record, hard_state=replace(record.hard_state, acked_positions=()))
-    return original(codec, record)
+@caught_by("HARD-06", "after reopening read back", (MetadataCodec, "encode"))
+def acked_positions_are_not_stored(original: Original, codec: Any, metadata: Any) -> Any:
+    if isinstance(metadata, LogMetadata):
+        metadata = replace(metadata, hard_state=replace(metadata.hard_state, acked_positions=()))
+    return original(codec, metadata)
 
 
 @caught_by("HARD-06", "has a different store id", (EngineStore, "transact"))

@@ -15,7 +15,7 @@ from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.store import batch as planning
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.batch import _Draft
-from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
+from mosaik.storage.store.format.metadata import LogMetadata, MetadataCodec
 from mosaik.storage.store.format.segments import Segment
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.state import LogState
@@ -27,15 +27,15 @@ __all__: list[str] = []
 
 GET_RANGE = (GroupLog, "get_range")
 VALIDATE_ENTRIES = (planning, "_validate_runs")
-RECORDS = (RecordCodec, "encode")
+METADATA = (MetadataCodec, "encode")
 
 
-@caught_by("LOG-01", "expected 16 random bytes", (store_module, "new_log_record"))
+@caught_by("LOG-01", "expected 16 random bytes", (store_module, "new_log_metadata"))
 def store_ids_are_zeros(original: Original, *args: Any) -> Any:
     return replace(original(*args), hard_state=HardState(store=bytes(16)))
 
 
-@caught_by("LOG-01", "the same store id", (store_module, "new_log_record"))
+@caught_by("LOG-01", "the same store id", (store_module, "new_log_metadata"))
 def logs_share_a_store_id(original: Original, _: LogIdentity, store: bytes) -> Any:
     return replace(original(_, store), hard_state=HardState(store=store))
 
@@ -196,15 +196,15 @@ def snapshot_is_never_replaced(
     return original(replace(batch, snapshot=newer), state, *args, **kwargs)
 
 
-@caught_by("LOG-13", "after reopening once", RECORDS)
-def snapshot_is_not_stored(original: Original, codec: Any, record: Any) -> Any:
+@caught_by("LOG-13", "after reopening once", METADATA)
+def snapshot_is_not_stored(original: Original, codec: Any, metadata: Any) -> Any:
     return original(
-        codec, replace(record, snapshot=None) if isinstance(record, LogRecord) else record
+        codec, replace(metadata, snapshot=None) if isinstance(metadata, LogMetadata) else metadata
     )
 
 
-@caught_by("LOG-13", "has term 1, but term_at returns 4", RECORDS)
-def only_last_term_start_is_stored(original: Original, codec: Any, record: Any) -> Any:
-    if isinstance(record, LogRecord):
-        record = replace(record, term_starts=record.term_starts[-1:])
-    return original(codec, record)
+@caught_by("LOG-13", "has term 1, but term_at returns 4", METADATA)
+def only_last_term_start_is_stored(original: Original, codec: Any, metadata: Any) -> Any:
+    if isinstance(metadata, LogMetadata):
+        metadata = replace(metadata, term_starts=metadata.term_starts[-1:])
+    return original(codec, metadata)

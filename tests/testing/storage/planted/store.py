@@ -15,7 +15,7 @@ from mosaik.storage.backends.rocksdb.engine import Reclaimer, RocksdbEngine
 from mosaik.storage.store import catalog, ownership
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.format import metadata
-from mosaik.storage.store.format.metadata import RecordCodec
+from mosaik.storage.store.format.metadata import MetadataCodec
 from mosaik.storage.store.format.watermark import Mark, Watermark
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
@@ -133,7 +133,7 @@ def watermark_is_ignored(*_: object) -> Mark:
     return Mark()
 
 
-@caught_by("IDENT-08", "a newer format", (RecordCodec, "decode"))
+@caught_by("IDENT-08", "a newer format", (MetadataCodec, "decode"))
 def formats_are_not_compared(original: Original, codec: Any, blob: bytes, **kwargs: Any) -> Any:
     body = blob[metadata._HEAD.size :]
     old = metadata._HEAD.pack(metadata.FORMAT, metadata._checksum(metadata.FORMAT, body)) + body
