@@ -44,13 +44,13 @@ def require_encodable(of: Any) -> None:
     except CodecError as error:
         if isinstance(error.__cause__, RecursionError):
             raise  # msgspec cannot inspect the parts either
-        places = annotations_within(of)
+        parts = annotations_within(of)
         if is_extended(of):  # The parts of `JsonValue` are never encoded by their annotations.
-            aliases = (part for _, part in places if is_json_alias(part))
+            aliases = (part for _, part in parts if is_json_alias(part))
             unused = [inner for alias in aliases for _, inner in annotations_within(alias)]
-            places = tuple((path, part) for path, part in places if part not in unused)
+            parts = tuple((path, part) for path, part in parts if part not in unused)
         for check in (_unknown_class, _rejected):
-            for path, part in places:
+            for path, part in parts:
                 if problem := check(extended(part) if is_extended(of) else part):
                     raise CodecError(_located(path, problem)) from error
         raise

@@ -70,9 +70,9 @@ def constants_of(part: inspect.LiteralType | inspect.EnumType, omitted: list[Any
     if isinstance(part, inspect.LiteralType):
         return [json.dumps(each) for each in part.values if each not in omitted]
     # A flag also accepts combinations of its members.
-    mark = "flag " if issubclass(part.cls, enum.Flag) else ""
+    prefix = "flag " if issubclass(part.cls, enum.Flag) else ""
     members = part.cls.__members__.values()
-    return [*{mark + json.dumps(each.value) for each in members if each not in omitted}]
+    return [*{prefix + json.dumps(each.value) for each in members if each not in omitted}]
 
 
 def encoded_default(default: Any) -> str | None:

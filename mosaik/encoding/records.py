@@ -25,8 +25,8 @@ from msgspec import NODEFAULT
 
 from mosaik.errors import ConfigError
 
-_OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
-_MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
+_OBJECT_ATTRIBUTES: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
+_RECORD_ATTRIBUTES: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_ATTRIBUTES)
 #: The slots of a Pydantic model.
 _MODEL_STATE: Final = (
     "__dict__",
@@ -235,12 +235,12 @@ def caches_hash(cls: Any) -> bool:
 
 def is_object_class(cls: Any) -> bool:
     """Return True for a dataclass, an attrs class or a Pydantic model."""
-    return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _OBJECT_MARKS)
+    return isinstance(cls, type) and any(hasattr(cls, name) for name in _OBJECT_ATTRIBUTES)
 
 
 def is_record(cls: Any) -> bool:
     """Return True for any class that is encoded field by field."""
-    return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _MARKS)
+    return isinstance(cls, type) and any(hasattr(cls, name) for name in _RECORD_ATTRIBUTES)
 
 
 def is_frozen(cls: Any) -> bool:

@@ -161,7 +161,7 @@ class _Describer:
 
     def describe(self, part: inspect.Type, path: str, note: str = "") -> Iterator[tuple[str, str]]:
         shapes: list[str] = []
-        members = sorted(members_of(part), key=place_in_union)
+        members = sorted(members_of(part), key=order_in_union)
         later = [it for it, since in self._marks.constants(part).items() if since > self._version]
         if (form := text_form_of(part)) is not None:
             shapes.append(form.describe())
@@ -213,7 +213,7 @@ class _Describer:
             del self._paths[id(part)]
 
 
-def place_in_union(member: inspect.Type) -> tuple[str, bool]:
+def order_in_union(member: inspect.Type) -> tuple[str, bool]:
     """Order the members that can hold records. Without a tag, a union has at most one map and one array."""
     if isinstance(member, Record):
         return repr(getattr(member, "tag", None)), is_positional(member)

@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 Attributes, fields and members are paired by their stored names, and classes by their tags or by `renames`.
 Whatever has no partner was added or removed. A call names no class, so the records in its arguments are
-paired by their places, and compared by their `wire`.
+paired by their positions, and compared by their `wire`.
 
 Where one release both removes and adds, the new thing may be the old one under another name, or something
 else. The description cannot tell, so that is a kind of change of its own, which is refused.
@@ -24,8 +24,8 @@ from msgspec.structs import asdict
 
 from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
-from mosaik.schema.calls.tree import Layout, Pairs, Part, Record, Tree, Trees
-from mosaik.schema.conversions import converted_places, convertible, is_dict, is_table
+from mosaik.schema.calls.tree import Layout, Pairs, Part, RecordNode, Tree, Trees
+from mosaik.schema.conversions import converted_positions, convertible, is_dict, is_table
 from mosaik.schema.equality import equality_changes, item_classes, key_classes
 from mosaik.schema.history import History
 from mosaik.schema.model import (
@@ -205,8 +205,8 @@ class _Comparison:
                 call = describe_call(after.kind, self._machine, name)
                 yield from _unknown(call, before, after, "arguments", "result", "wire")
                 role = Role.QUERY_RETURNED if after.is_query else Role.RETURNED
-                place = f"the result of {call}"
-                for change in self._type(place, before.result, after.result, role):
+                where = f"the result of {call}"
+                for change in self._type(where, before.result, after.result, role):
                     yield change._replace(roles=role, call=name)
         for name, earlier, later in (
             ("the events", old.events, new.events),
@@ -271,8 +271,8 @@ class _Comparison:
     ) -> Iterator[Change]:
         """`field_roles` are all those of a field or an attribute that another one could replace."""
         roles = Role.STORED if Role.STORED in roles else NAMED
-        for place, before, after in converted_places(old, new, path) if old != new else ():
-            subject = f"the type of {place}"
+        for where, before, after in converted_positions(old, new, path) if old != new else ():
+            subject = f"the type of {where}"
             lost = uncovered(before, after)
             fresh = [each for each in after if self._is_new(tag_of(each), roles)]
             # `Any` cannot have held a class that was not declared.
@@ -466,7 +466,7 @@ class _Arguments:
         subject = f"{part.noun} {part.describe(self._machine)}"
         return Change(kind, subject, old, new, ("", part.path), self._role, call=part.call)
 
-    def _record(self, old: Record, new: Record) -> Iterator[Change]:
+    def _record(self, old: RecordNode, new: RecordNode) -> Iterator[Change]:
         if old.is_model != new.is_model:
             is_task = new.path.startswith(TASK_PREFIX)
             path = ".".join(filter(None, ("" if is_task else self._machine, new.path)))

@@ -17,7 +17,7 @@ from mosaik.schema.model import (
     Type,
     tag_of,
 )
-from mosaik.schema.subtyping import matching_places, uncovered
+from mosaik.schema.subtyping import matching_positions, uncovered
 
 
 def is_text(each: Alternative) -> bool:
@@ -48,14 +48,16 @@ def convertible(lost: list[Alternative], after: Type, new: Schema) -> list[Alter
     return [it for it in lost if (has_enum and is_text(it)) or (has_table and is_dict(it))]
 
 
-def converted_places(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
-    """Do `matching_places`, and go on into the arguments of a dict that becomes a `Table`."""
-    for place, before, after in matching_places(old, new, path):
-        yield place, before, after
+def converted_positions(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
+    """Do `matching_positions`, and go on into the arguments of a dict that becomes a `Table`."""
+    for position, before, after in matching_positions(old, new, path):
+        yield position, before, after
         dicts = [it for it in uncovered(before, after) if isinstance(it, Container) and is_dict(it)]
         tables = [it for it in after if isinstance(it, Container) and is_table(it)]
         for each in dicts if tables else ():
-            yield from converted_places((Container("Table", each.arguments),), (*tables,), place)
+            yield from converted_positions(
+                (Container("Table", each.arguments),), (*tables,), position
+            )
 
 
 def new_tables(old: Schema, new: Schema) -> set[str]:
@@ -72,8 +74,8 @@ def new_tables(old: Schema, new: Schema) -> set[str]:
 
 
 def _converts(before: Type, after: Type, new: Schema) -> bool:
-    places = converted_places(before, after) if before != after else ()
-    return any(convertible(uncovered(one, other), other, new) for _, one, other in places)
+    positions = converted_positions(before, after) if before != after else ()
+    return any(convertible(uncovered(one, other), other, new) for _, one, other in positions)
 
 
 def _converted_classes(old: Schema, new: Schema) -> set[str]:

@@ -1,7 +1,8 @@
 """Finds the classes that a release has renamed without a mark, and gives a schema their new tags.
 
-A class is renamed only if its place says so: the old class is gone, a new one is in its place, and neither
-shares a union with another class. Its fields prove nothing, because `Delivered(at)` looks like `Shipped(at)`.
+A class is renamed only if its position says so: the old class is gone, a new one is in its position, and
+neither shares a union with another class. Its fields prove nothing, because `Delivered(at)` looks like
+`Shipped(at)`.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,7 +30,7 @@ from mosaik.schema.model import (
     union_of,
     unions_within,
 )
-from mosaik.schema.subtyping import matching_places
+from mosaik.schema.subtyping import matching_positions
 from mosaik.schema.wire import renamed_slots
 
 T = TypeVar("T")
@@ -54,7 +55,7 @@ def _find(old: Schema, new: Schema, history: History, roles: Role) -> dict[str, 
         fresh -= {*former, *history.removed_classes, *_in_unions(new, roles)}
     # Each round can look into the classes that the one before has paired.
     while gone and fresh:
-        pairs = _classes_in_one_place(renamed_schema(old, renames), new, roles)
+        pairs = _classes_at_one_position(renamed_schema(old, renames), new, roles)
         pair = next((it for it in pairs if it[0] in gone and it[1] in fresh), None)
         if pair is None:
             break
@@ -82,32 +83,32 @@ def _tags_in(schema: Schema, union: Type) -> set[str]:
     return {tag for tag in tags if schema.classes[tag].kind is not ClassKind.OPAQUE}
 
 
-def _places_of(schema: Schema, roles: Role) -> dict[tuple[str, str], Type]:
+def _positions_of(schema: Schema, roles: Role) -> dict[tuple[str, str], Type]:
     """Return the types of the attributes, results and fields that have one of these roles."""
-    places = {("", name): each.type for name, each in schema.attributes.items()}
+    positions = {("", name): each.type for name, each in schema.attributes.items()}
     for name, call in schema.calls.items():
         if Role.QUERY_RETURNED in roles or not call.is_query:
-            places["@result", name] = call.result
+            positions["@result", name] = call.result
     for tag in schema.tags_with(roles):
-        places.update({(tag, name): it.type for name, it in schema.classes[tag].fields.items()})
+        positions.update({(tag, name): it.type for name, it in schema.classes[tag].fields.items()})
     # A list of several classes proves no rename, and does not speak against one.
     for name, listed in ("events", schema.events), ("rejections", schema.rejections):
         if len(listed) == 1:
-            places["@listed", name] = listed
-    return places
+            positions["@listed", name] = listed
+    return positions
 
 
 def _in_unions(schema: Schema, roles: Role) -> Iterator[str]:
-    for place in _places_of(schema, roles).values():
-        for union in unions_within(place):
+    for position in _positions_of(schema, roles).values():
+        for union in unions_within(position):
             if len(tags := _tags_in(schema, union)) > 1 or ANY in union:
                 yield from tags
 
 
-def _classes_in_one_place(old: Schema, new: Schema, roles: Role) -> Iterator[tuple[str, str]]:
-    before, after = _places_of(old, roles), _places_of(new, roles)
+def _classes_at_one_position(old: Schema, new: Schema, roles: Role) -> Iterator[tuple[str, str]]:
+    before, after = _positions_of(old, roles), _positions_of(new, roles)
     for key in sorted(before.keys() & after.keys()):
-        for _, ours, theirs in matching_places(before[key], after[key]):
+        for _, ours, theirs in matching_positions(before[key], after[key]):
             for one, other in zip(_tags_in(old, ours), _tags_in(new, theirs), strict=False):
                 if old.classes[one].kind is new.classes[other].kind:
                     yield one, other

@@ -70,10 +70,10 @@ def steps_of(generic: Container | Reference) -> list[str]:
     return ["[key]", "[value]"] if len(generic.arguments) == 2 else ["[item]"]
 
 
-def matching_places(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
-    """Yield the path of each place that two types share, and the alternatives that each has there.
+def matching_positions(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
+    """Yield the path of each position that two types share, and the alternatives that each has there.
 
-    A container or generic class that both have is left out, and its arguments are places of their own.
+    A container or generic class that both have is left out, and its arguments are positions of their own.
     """
     ours, theirs = _sole_generics(old), _sole_generics(new)
     shared = [(each, theirs[head]) for head, each in ours.items() if head in theirs]
@@ -85,7 +85,7 @@ def matching_places(old: Type, new: Type, path: str = "") -> Iterator[tuple[str,
     )
     for one, other in shared:
         for step, before, after in zip(steps_of(one), one.arguments, other.arguments, strict=True):
-            yield from matching_places(before, after, path + step)
+            yield from matching_positions(before, after, path + step)
 
 
 def _sole_generics(union: Type) -> dict[object, Container | Reference]:

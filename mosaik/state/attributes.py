@@ -63,26 +63,26 @@ class Attributes:
         return NoValue.DEFAULT if name in self._declared else NoValue.ABSENT
 
     def elements(
-        self, name: str, places: Iterable[Any] | None = None
+        self, name: str, sort_keys: Iterable[Any] | None = None
     ) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield the rows of a container, or those at some places, as an id and two cells.
+        """Yield the rows of a container, or those at some sort keys, as an id and two cells.
 
         The id of an element stays the same when other elements change. A deque's keys are positions.
         """
         collection = self.rows_of(name).collections.get(name)
         if collection is None or not collection.count:
             return
-        if places is None:
+        if sort_keys is None:
             rows = (row for columns in collection.scan() for row in zip(*columns, strict=True))
         else:
-            rows = ((place, *row) for place in places if (row := collection.get(place)))
+            rows = ((sort_key, *row) for sort_key in sort_keys if (row := collection.get(sort_key)))
         first = collection.end(0)
-        for place, key, value in rows:
+        for sort_key, key, value in rows:
             if collection.is_indexed:
                 identity, exact = split_key(key) if type(key) is bytes else (key, key)
                 yield identity, exact, value
             else:
-                yield place, place - first if type(place) is int else key, value
+                yield sort_key, sort_key - first if type(sort_key) is int else key, value
 
     def decoders(self, name: str) -> tuple[Callable[[Cell], Any], Callable[[Cell], Any]]:
         """Return the decoders of the keys and of the values that a container has now."""

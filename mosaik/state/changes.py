@@ -1,7 +1,7 @@
 """Find the rows that an entry changes.
 
-Effects name places and not keys, may replace or rename a whole container, and hold no earlier values. So the
-rows that an entry touches are read before and after it is applied, and compared. A pack is applied
+Effects name sort keys and not keys, may replace or rename a whole container, and hold no earlier values. So
+the rows that an entry touches are read before and after it is applied, and compared. A pack is applied
 call by call.
 """
 
@@ -71,11 +71,11 @@ class _Cause(NamedTuple):
 class _Side:
     """A copy of some rows of one attribute, before or after an entry."""
 
-    def __init__(self, attributes: Attributes, name: str, places: Iterable[Any] | None) -> None:
+    def __init__(self, attributes: Attributes, name: str, sort_keys: Iterable[Any] | None) -> None:
         self.decode_key, self._decode_value = attributes.decoders(name)
         self.whole = attributes.whole(name)
         self.head = attributes.rows_of(name).heads.get(name)
-        elements = attributes.elements(name, places)
+        elements = attributes.elements(name, sort_keys)
         self.rows: dict[Any, Row] = {id: (key, value) for id, key, value in elements}
 
     def value(self, row: Row | None) -> Any:
@@ -85,16 +85,16 @@ class _Side:
 
 
 def touched_by(effects: CommandEffects) -> dict[str, list[Any] | None]:
-    """Return the places that effects write in each attribute. None stands for all places."""
+    """Return the sort keys that effects write in each attribute. None stands for all sort keys."""
     touched: dict[str, list[Any] | None] = {}
     for operation, name, *rest in effects.changes:
         if operation == MOVE:
             touched.update(dict.fromkeys([*name, *name.values()]))
         elif operation not in (PUT, DELETE):
             touched[name] = None
-        elif (places := touched.setdefault(name, [])) is not None:
-            places.append(rest[0])
-    return {name: places for name, places in touched.items() if name.isidentifier()}
+        elif (sort_keys := touched.setdefault(name, [])) is not None:
+            sort_keys.append(rest[0])
+    return {name: sort_keys for name, sort_keys in touched.items() if name.isidentifier()}
 
 
 def apply_and_compare(

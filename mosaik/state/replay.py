@@ -18,7 +18,7 @@ from mosaik.errors import GroupMismatch
 from mosaik.groups.runtime.snapshots.contents import skip_sessions
 from mosaik.machines.machine.base import Machine, runner_of
 from mosaik.machines.machine.evaluation.effects import CommandEffects, decode_effects
-from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef
@@ -65,9 +65,9 @@ class Replay:
         if snapshot is not None:
             rest = iter(chunks)
             skip_sessions(rest)
-            if next(rest, None) != SNAPSHOT_MARK:
+            if next(rest, None) != SNAPSHOT_MAGIC:
                 raise no_rows_error()
-            runner.restore(chain([SNAPSHOT_MARK], rest))
+            runner.restore(chain([SNAPSHOT_MAGIC], rest))
         self.attributes = Attributes(runner.rows, self._metadata.machine)
 
     @property

@@ -293,7 +293,7 @@ CASES: dict[str, tuple[list[Any], Change]] = {
     ),
     "equal object": (
         [Depot.put(1, 1), Depot.modify(1, 5)],
-        edits(Elements.keep_writes, "self.rows.put(place, *row)", "pass"),
+        edits(Elements.keep_writes, "self.rows.put(sort_key, *row)", "pass"),
     ),
     "row that is written back": (
         [Depot.put(2, 2), Depot.put(1, 3), Depot.put(1, 1)],

@@ -190,7 +190,7 @@ async def test_comparison_detects_planted_bugs(
     for bug in (
         edits(Replay.apply, "self._parts.apply(entry)", "pass"),
         edits(StateReader._entries, "entry.index > covered", "True"),
-        edits(Attributes.elements, "place - first", "place"),
+        edits(Attributes.elements, "sort_key - first", "sort_key"),
         edits(changes.touched_by, "[*name, *name.values()]", "[]"),
     ):
         with monkeypatch.context() as patch:

@@ -35,7 +35,7 @@ from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.snapshots.contents import LAYOUT
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.machine_spec import machine_spec_codec
@@ -123,7 +123,7 @@ class LogConverter:
         yield from self.keys.session_table(chunks)
         if (first := next(chunks, None)) is None:
             return
-        if first == SNAPSHOT_MARK and self._rows is None:
+        if first == SNAPSHOT_MAGIC and self._rows is None:
             raise _older_machine()
         yield first
         yield from chunks if self._rows is None else self._rows.snapshot(chunks)

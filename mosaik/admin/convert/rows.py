@@ -78,7 +78,7 @@ class RowConverter:
         self._definition = definition
         self._times = Times(recorded_calls(spec))
         self._contents = contents_of(spec)
-        #: The bytes that each timer has lost, by its place, and their sum.
+        #: The bytes that each timer has lost, by its sort key, and their sum.
         self._saved: dict[bytes, int] = {}
         self._saved_bytes = 0
 
@@ -102,9 +102,9 @@ class RowConverter:
                 timer_bytes = head
             elif head.name == _FAILURES:
                 failures_head = head
-                for places, errors, attempts in map(_decode_columns, columns):
+                for sort_keys, errors, attempts in map(_decode_columns, columns):
                     rows = zip(errors, attempts, strict=True)
-                    failures.update(zip(map(decode, places), rows, strict=True))
+                    failures.update(zip(map(decode, sort_keys), rows, strict=True))
             elif head.name == _TASK_FORMAT:
                 has_task_format = True
             elif head.name == _TASKS and not has_task_format:
@@ -114,11 +114,11 @@ class RowConverter:
                 )
             elif head.name in _CONVERTED:
                 yield chunk
-                for places, keys, values in map(decode, columns):
+                for sort_keys, keys, values in map(decode, columns):
                     if head.name == TIMERS:
-                        failed += [place for place in places if place in failures]
-                    pairs = zip(places, values, strict=True)
-                    yield encode([places, keys, [self._value(head.name, *it) for it in pairs]])
+                        failed += [sort_key for sort_key in sort_keys if sort_key in failures]
+                    pairs = zip(sort_keys, values, strict=True)
+                    yield encode([sort_keys, keys, [self._value(head.name, *it) for it in pairs]])
             else:
                 yield chunk
                 yield from columns
@@ -149,8 +149,8 @@ class RowConverter:
         if target.name == _TASK_FORMAT:
             return None
         if target.operation == PUT and target.name in _CONVERTED:
-            _, name, place, key, value = decode(change)
-            return PUT, name, place, key, self._value(name, place, value)
+            _, name, sort_key, key, value = decode(change)
+            return PUT, name, sort_key, key, self._value(name, sort_key, value)
         if target.operation == DELETE and target.name == TIMERS:
             self._saved_bytes -= self._saved.pop(decode(change)[2], 0)
         elif target.operation == DEFINE and target.name == _TIMER_BYTES:
@@ -158,7 +158,7 @@ class RowConverter:
             return DEFINE, name, kind, size - self._saved_bytes
         return change
 
-    def _value(self, name: str, place: Any, value: bytes) -> bytes:
+    def _value(self, name: str, sort_key: Any, value: bytes) -> bytes:
         if name == HEADERS:
             require_tagged(value, self._contents)
             return value
@@ -167,18 +167,18 @@ class RowConverter:
             return encode(msgspec.structs.replace(sweep, then=self._times.in_call(sweep.then)))
         call = self._times.in_call(value)
         if name == TIMERS:
-            self._note_timer(place, len(call), len(value) - len(call))
+            self._note_timer(sort_key, len(call), len(value) - len(call))
         return call
 
-    def _note_timer(self, place: bytes, size: int, saved: int) -> None:
+    def _note_timer(self, sort_key: bytes, size: int, saved: int) -> None:
         if size > MAX_TIMER_COMMAND:
             raise Inconvertible(
-                f"the timer {place[8:].decode()!r:.100} has more than {MAX_TIMER_COMMAND >> 20} MiB. "
+                f"the timer {sort_key[8:].decode()!r:.100} has more than {MAX_TIMER_COMMAND >> 20} MiB. "
                 "Under 0.12.0, let it fire or use `mosaik timer cancel`. Then run `mosaik snapshot`, and "
                 "back up again"
             )
         if saved:
-            self._saved[place] = saved
+            self._saved[sort_key] = saved
             self._saved_bytes += saved
 
 

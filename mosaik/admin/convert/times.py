@@ -22,7 +22,7 @@ from mosaik.admin.convert.old_formats import Inconvertible
 from mosaik.encoding.canonical import container_header, split_encoded
 from mosaik.encoding.clocks import write_clock
 from mosaik.schema.calls.names import name_in
-from mosaik.schema.calls.tree import Part, Record, Tree
+from mosaik.schema.calls.tree import Part, RecordNode, Tree
 
 _MARK: Final = "000955700"
 _NOTED: Final = re.compile(
@@ -93,7 +93,7 @@ def _in_part(part: Part | None, path: str, value: bytes, *, is_sorted: bool) -> 
     return _joined(items, is_map=is_map)
 
 
-def _record_of(part: Part, items: list[bytes], *, is_map: bool) -> Record | None:
+def _record_of(part: Part, items: list[bytes], *, is_map: bool) -> RecordNode | None:
     """Return the member of a union that a map or an array is, unless that is a container."""
     records = [each for each in part.records.values() if each.layout.is_array != is_map]
     if len(records) == 1:
@@ -106,7 +106,7 @@ def _record_of(part: Part, items: list[bytes], *, is_map: bool) -> Record | None
     return None
 
 
-def _in_record(record: Record, items: list[bytes], *, is_sorted: bool) -> bytes:
+def _in_record(record: RecordNode, items: list[bytes], *, is_sorted: bool) -> bytes:
     is_map, parts = not record.layout.is_array, dict(record.keyed_fields)
     converted: list[bytes] = []
     for at, value in enumerate(items[1::2] if is_map else items):

@@ -16,7 +16,7 @@ from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
 from mosaik.state_machine.values.result_codec import ResultCodec, is_error
-from mosaik.state_machine.values.unknown import mark_literals
+from mosaik.state_machine.values.unknown import replace_unknown_literals
 from mosaik.transport.contract import MAX_FRAME
 
 _MAX_MESSAGE: Final = 4096
@@ -108,7 +108,7 @@ class OutcomeCodec:
 
     def _mark(self, result: Any, request: Any) -> Any:
         with suppress(RecursionError):  # A result that is nested so deeply stays as it is.
-            return mark_literals(result, self._result_type(request), {})
+            return replace_unknown_literals(result, self._result_type(request), {})
         return result
 
     @staticmethod

@@ -29,7 +29,7 @@ from mosaik.machines.key_value.requests import (
 )
 from mosaik.machines.key_value.results import KeyValueRejected
 from mosaik.machines.key_value.store import Store
-from mosaik.state_machine.protocol.keys import sort_key
+from mosaik.state_machine.protocol.keys import text_sort_key
 from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 _SERVED_MEANWHILE: Final = (ImportRequest, GetUsage, SetQuota, SetDefaultQuota, Checkpoint, Expire)
@@ -73,7 +73,7 @@ def add(store: Store, command: ContinueImport) -> None:
     if not store.quota:  # A new group gets its default quota only after the import has begun.
         store.require_room()
     keys = [item.key for item in command.items]
-    is_sorted = all(low < high for low, high in pairwise(map(sort_key, keys)))
+    is_sorted = all(low < high for low, high in pairwise(map(text_sort_key, keys)))
     if not is_sorted or any(map(store.items.get, keys)):
         raise InvalidRequest("an import must add each key once, in ascending order")
     for item in command.items:

@@ -23,7 +23,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.key_value.limits import Request, check_prefix, check_range
 from mosaik.state_machine.protocol.calls import Query
 from mosaik.state_machine.protocol.events import Item
-from mosaik.state_machine.protocol.keys import prefix_range, sort_key
+from mosaik.state_machine.protocol.keys import prefix_range, text_sort_key
 
 Field = Literal["value", "revision", "create_revision", "version", "lease"]
 FIELDS: Final[tuple[Field, ...]] = get_args(Field)
@@ -111,12 +111,12 @@ class Range(Request, Query[Page], frozen=True):
     @property
     def order(self) -> Callable[[Item], Any]:
         """The function by whose result the items are sorted. Equal ones are in the order of their keys."""
-        return place_of if self.sort_by == "key" else attrgetter(self.sort_by)
+        return item_sort_key if self.sort_by == "key" else attrgetter(self.sort_by)
 
 
-def place_of(item: Item) -> str:
-    """Return the `sort_key` of an item."""
-    return key if (key := item.key).isascii() else sort_key(key)
+def item_sort_key(item: Item) -> str:
+    """Return the `text_sort_key` of an item."""
+    return key if (key := item.key).isascii() else text_sort_key(key)
 
 
 def without_values(items: Iterable[Item]) -> list[Item]:

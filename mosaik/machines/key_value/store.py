@@ -29,7 +29,7 @@ from mosaik.machines.key_value.results import (
 )
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.state_machine.protocol.events import Event, EventHistory, Item, StoredEvent
-from mosaik.state_machine.protocol.keys import bounds_of, sort_key
+from mosaik.state_machine.protocol.keys import bounds_of, text_sort_key
 
 #: A snapshot starts with the first and last lease id, the clock of the leases, the quota, the last
 #: compaction, and the numbers of leases and items.
@@ -275,8 +275,8 @@ class Store:
 
     def end_lease(self, lease: int) -> None:
         """Delete a lease's keys, and then the lease."""
-        places = sorted(map(sort_key, self.keys_of(lease)))
-        self._record_deletes([*map(self.items.pop, places)])
+        sort_keys = sorted(map(text_sort_key, self.keys_of(lease)))
+        self._record_deletes([*map(self.items.pop, sort_keys)])
         if lease in self.leases.records:  # A private lease has ended with its key.
             self.leases.remove(lease)
 

@@ -34,7 +34,7 @@ from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.pack import edit_calls
 from mosaik.schema.calls.retired import retired_defaults
 from mosaik.schema.calls.tags import unknown_tags, untagged_parts
-from mosaik.schema.calls.tree import Pairs, Part, Record, Tree, Trees
+from mosaik.schema.calls.tree import Pairs, Part, RecordNode, Tree, Trees
 
 
 class Calls(NamedTuple):
@@ -116,7 +116,7 @@ class Adapter:
             for theirs, ours in pairs.parts
             if not ours.default and (value := theirs.omitted or added.get(theirs.path))
         } | {part: value for part, value in omit.items() if part.path in added}
-        lacking: set[Part | Record] = {
+        lacking: set[Part | RecordNode] = {
             it for it in own.calls.values() if it.path not in other.calls
         }
         edits = Edits(

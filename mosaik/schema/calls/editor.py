@@ -22,7 +22,7 @@ from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD, UNSET_FIELDS, extend
 from mosaik.errors import CodecError
 from mosaik.schema.calls.labels import is_within_limits, kind_of, kind_of_constant, limits_of
 from mosaik.schema.calls.names import describe_call, name_in
-from mosaik.schema.calls.tree import Part, Record, Tree
+from mosaik.schema.calls.tree import Part, RecordNode, Tree
 
 #: The kinds in a schema whose values are decoded from MessagePack as each class.
 _KINDS: Final[dict[type, set[str]]] = {
@@ -64,8 +64,8 @@ class Edits(NamedTuple):
 
     fill: Mapping[Part, bytes] = {}
     omit: Mapping[Part, bytes] = {}
-    plain: Collection[Record] = ()
-    lacking: Collection[Part | Record] = ()
+    plain: Collection[RecordNode] = ()
+    lacking: Collection[Part | RecordNode] = ()
     narrower: Mapping[Part, Part] = {}
     closed: Collection[Part] = ()
     pinned: Mapping[Part, bytes] = {}
@@ -126,7 +126,7 @@ class Editor:
             edited.append(item if inner is None else self._part(inner, item))
         return _joined(edited, is_map=is_map)
 
-    def _record(self, record: Record, items: list[Any]) -> bytes:
+    def _record(self, record: RecordNode, items: list[Any]) -> bytes:
         edits, is_array = self._edits, record.layout.is_array
         keys = range(len(items)) if is_array else map(decode, items[::2])
         values: dict[Any, Any] = dict(zip(keys, items if is_array else items[1::2], strict=True))
@@ -177,22 +177,22 @@ def _move_from_extra(values: dict[Any, Any], names: list[Any]) -> None:
         values[EXTRA_KEY] = encode(extra)
 
 
-def _in_declared_order(record: Record, keys: list[str], filled: set[str]) -> list[str]:
-    """Move the retired fields that were filled in to the places that they had in the code."""
+def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) -> list[str]:
+    """Move the retired fields that were filled in to the positions that they had in the code."""
     orders = {it: mark.order for it in keys if it in filled and (mark := record.fields[it].retired)}
     ordered = [it for it in keys if it not in orders]
     # The order of a field names those that were deleted after it, so these are placed first.
     for name in sorted(orders, key=lambda it: len(orders.keys() & orders[it])):
         earlier = {record.layout.tag_field, *orders[name][: orders[name].index(name)]}
-        place = max((at for at, it in enumerate(ordered, 1) if it in earlier), default=0)
-        ordered.insert(place, name)
+        position = max((at for at, it in enumerate(ordered, 1) if it in earlier), default=0)
+        ordered.insert(position, name)
     return ordered
 
 
-def _leading_to(tree: Tree, edited: set[Part | Record]) -> set[Part | Record]:
+def _leading_to(tree: Tree, edited: set[Part | RecordNode]) -> set[Part | RecordNode]:
     """Return the edited parts and records, and those that contain one."""
-    owners: dict[Part | Record, list[Part | Record]] = {}
-    everything: list[Part | Record] = [*tree.records, *tree.parts.values()]
+    owners: dict[Part | RecordNode, list[Part | RecordNode]] = {}
+    everything: list[Part | RecordNode] = [*tree.records, *tree.parts.values()]
     for owner in everything if edited else ():
         for child in _children(owner):
             owners.setdefault(child, []).append(owner)
@@ -203,8 +203,8 @@ def _leading_to(tree: Tree, edited: set[Part | Record]) -> set[Part | Record]:
     return found
 
 
-def _children(owner: Part | Record) -> Iterator[Part | Record]:
-    if isinstance(owner, Record):
+def _children(owner: Part | RecordNode) -> Iterator[Part | RecordNode]:
+    if isinstance(owner, RecordNode):
         return iter(owner.fields.values())
     return chain(owner.items.values(), owner.records.values())
 
@@ -269,7 +269,7 @@ def _joined(items: list[Any], *, is_map: bool) -> bytes:
     return container_header(0x90, 0xDC, len(items)) + b"".join(items)
 
 
-def _record_of(part: Part, is_map: bool, items: list[Any]) -> Record | None:
+def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
     """Return the member of a union that a map or an array is, unless that is a container."""
     for (is_array, tag_field, tag), record in part.records.items():
         if is_array == is_map:
@@ -287,7 +287,7 @@ def _record_of(part: Part, is_map: bool, items: list[Any]) -> Record | None:
     return None
 
 
-def _find_new_member(part: Part, other: Part, record: Record | None, encoded: Any) -> str:
+def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded: Any) -> str:
     """Name the member of ``part`` that a value belongs to, if ``other`` has none that takes it."""
     if record is not None:
         return "" if record.layout in other.records else str(record.layout)

@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from mosaik.encoding.wire_type import TAG_FIELD
-from mosaik.schema.calls.tree import Layout, Pairs, Part, Record, Tree
+from mosaik.schema.calls.tree import Layout, Pairs, Part, RecordNode, Tree
 
 
 def unknown_tags(own: Tree, receiver: Tree) -> frozenset[str | int]:
-    """Return the tags of the classes in whose place the receiver has a record without one."""
+    """Return the tags of the classes in whose position the receiver has a record without one."""
     parts = untagged_parts(own, receiver) if own != receiver else ()
     return frozenset(tag for tag in map(_optional_tag, parts) if tag is not None)
 
@@ -28,7 +28,9 @@ def untagged_parts(tagged: Tree, plain: Tree) -> set[Part]:
 
 
 class _PairsAcrossTags(Pairs):
-    def _add_records(self, ours: Mapping[Any, Record], theirs: Mapping[Any, Record]) -> None:
+    def _add_records(
+        self, ours: Mapping[Any, RecordNode], theirs: Mapping[Any, RecordNode]
+    ) -> None:
         if Layout() in theirs:
             ours = {key if key.is_array else Layout(): each for key, each in ours.items()}
         super()._add_records(ours, theirs)

@@ -1,8 +1,8 @@
 """The calls of a `Schema` as a tree of arguments and fields, each with a path such as `put.order.note`.
 
 The log has defaults and retirements by these paths, and fingerprints depend on those, so a path can never
-change. A class has a node for each place where it occurs. But one that contains itself has a single node in
-each call, at its first place, and the tree then has a cycle.
+change. A class has a node for each position where it occurs. But one that contains itself has a single node
+in each call, at its first position, and the tree then has a cycle.
 """
 
 import json
@@ -26,7 +26,7 @@ from mosaik.schema.wire import (
     full_slot,
 )
 
-#: The most arguments, fields and items of all calls. A few nested classes can occur in very many places.
+#: The most arguments, fields and items of all calls. A few nested classes can occur in very many positions.
 MAX_PARTS: Final = 200_000
 #: None, an empty map and an empty array.
 _EMPTY: Final = ("c0", "80", "90")
@@ -54,7 +54,7 @@ class Meaning(NamedTuple):
 
 
 @dataclass(eq=False)
-class Record:
+class RecordNode:
     """A node that has fields: a call, or a class within its arguments."""
 
     path: str
@@ -92,7 +92,7 @@ class Part:
     labels: set[str] = field(default_factory=set[str])
     meanings: dict[str, Meaning] = field(default_factory=dict[str, Meaning])
     items: dict[str, "Part"] = field(default_factory=dict[str, "Part"])
-    records: dict[Layout, Record] = field(default_factory=dict[Layout, Record])
+    records: dict[Layout, RecordNode] = field(default_factory=dict[Layout, RecordNode])
 
     @property
     def position(self) -> int | None:
@@ -183,27 +183,27 @@ class Tree:
     def __init__(
         self, schema: Schema, deleted: DeletedParts | None = None, *, of_queries: bool = False
     ) -> None:
-        self.calls: Final[dict[str, Record]] = {}
+        self.calls: Final[dict[str, RecordNode]] = {}
         self.parts: Final[dict[str, Part]] = {}
-        self.records: Final[list[Record]] = []
+        self.records: Final[list[RecordNode]] = []
         self.forms: Final = schema.forms
         self.deleted: Final = deleted or {}
         #: Each record with the name of its call, by its path and whether it is an array.
-        self._places: dict[tuple[str, bool], tuple[Record, str]] = {}
+        self._positions: dict[tuple[str, bool], tuple[RecordNode, str]] = {}
         for name, call in sorted(schema.calls.items()):
             if call.is_query == of_queries:
-                record = self.calls[name] = Record(name, Layout(False, NAME_FIELD, name), False)
+                record = self.calls[name] = RecordNode(name, Layout(False, NAME_FIELD, name), False)
                 _Builder(self, self.forms, name).fill(record, call.wire)
         for path, parts in sorted(self.deleted.items()):  # A path follows all its prefixes.
             for key, each in parts.items():
                 self._add_deleted(path, key, each)
 
-    def add_record(self, record: Record, call: str) -> None:
+    def add_record(self, record: RecordNode, call: str) -> None:
         self.records.append(record)
-        self._places[record.path, record.layout.is_array] = record, call
+        self._positions[record.path, record.layout.is_array] = record, call
 
     def _add_deleted(self, path: str, key: str, deleted: Deleted) -> None:
-        record, call = self._places.get((path, deleted.slot.position is not None), (None, ""))
+        record, call = self._positions.get((path, deleted.slot.position is not None), (None, ""))
         if record is not None and key not in record.fields:
             builder = _Builder(self, deleted.forms, call, record)
             record.fields[key] = builder.part(f"{path}.{key}", deleted.slot)
@@ -254,7 +254,7 @@ class _Builder:
         tree: Tree,
         forms: Mapping[str, tuple[Form, ...]],
         call: str,
-        enclosing: Record | None = None,
+        enclosing: RecordNode | None = None,
     ) -> None:
         self._tree = tree
         self._forms = forms
@@ -263,7 +263,7 @@ class _Builder:
         self._shared = {enclosing.nested: enclosing} if enclosing else {}
         self._recursive: set[Nested] = set()
 
-    def fill(self, record: Record, slots: Mapping[str, ShortSlot]) -> None:
+    def fill(self, record: RecordNode, slots: Mapping[str, ShortSlot]) -> None:
         self._tree.add_record(record, self._call)
         for key in sorted(slots):
             record.fields[key] = self.part(f"{record.path}.{key}", full_slot(slots[key]))
@@ -306,7 +306,7 @@ class _Builder:
             form = self._forms[nested.name][nested.form]
             path = part.path if nested.tag is None else f"{part.path}.{nested.tag}"
             layout = Layout(form.is_array, nested.tag_field, nested.tag)
-            record = self._shared[nested] = Record(path, layout, form.is_model, nested)
+            record = self._shared[nested] = RecordNode(path, layout, form.is_model, nested)
             self.fill(record, form.fields)
             # Repeating records that contain each other would take exponential time.
             if nested not in self._recursive:
@@ -315,14 +315,16 @@ class _Builder:
 
 
 class Pairs:
-    """The `records` and `parts` that two trees have in the same place."""
+    """The `records` and `parts` that two trees have in the same position."""
 
     def __init__(self, one: Tree, other: Tree) -> None:
-        self.records: Final[dict[tuple[Record, Record], None]] = {}
+        self.records: Final[dict[tuple[RecordNode, RecordNode], None]] = {}
         self.parts: Final[list[tuple[Part, Part]]] = []
         self._add_records(one.calls, other.calls)
 
-    def _add_records(self, ours: Mapping[Any, Record], theirs: Mapping[Any, Record]) -> None:
+    def _add_records(
+        self, ours: Mapping[Any, RecordNode], theirs: Mapping[Any, RecordNode]
+    ) -> None:
         for key, record in ours.items():
             if key in theirs and (record, theirs[key]) not in self.records:
                 self.records[record, theirs[key]] = None

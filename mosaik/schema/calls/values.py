@@ -27,7 +27,7 @@ from msgspec.msgpack import decode, encode
 from mosaik.encoding.depth import LONG_CONTAINERS, LONG_SCALARS, MAX_NESTING, TOKEN_SIZES
 from mosaik.encoding.wire_type import TAG_FIELD, UNSET_FIELDS
 from mosaik.schema.calls.labels import kind_of, limits_of
-from mosaik.schema.calls.tree import Part, Record
+from mosaik.schema.calls.tree import Part, RecordNode
 from mosaik.schema.wire import Slot
 
 #: What a record or a dict adds to its contents.
@@ -63,7 +63,7 @@ class TooDeep(Exception):
     """Containers are nested more than `MAX_NESTING` levels deep."""
 
 
-class _Place:
+class _Position:
     """What a value may become at one place of a call. Without parts, it stays a plain value."""
 
     def __init__(self, parts: frozenset[Part]) -> None:
@@ -82,8 +82,8 @@ class _Place:
         self._records: Final = [record for part in parts for record in part.records.values()]
 
     @cached_property
-    def items(self) -> dict[str, "_Place"]:
-        """The places within its containers, by the keys of `Part.items`."""
+    def items(self) -> dict[str, "_Position"]:
+        """The positions within its containers, by the keys of `Part.items`."""
         return _merged(pair for part in self._parts for pair in part.items.items())
 
     @cached_property
@@ -100,36 +100,36 @@ class _Place:
 
 
 class _Fields:
-    """The places of the fields of one record, or of any of several, by UTF-8 name or by index."""
+    """The positions of the fields of one record, or of any of several, by UTF-8 name or by index."""
 
-    def __init__(self, records: list[Record]) -> None:
+    def __init__(self, records: list[RecordNode]) -> None:
         self.width: Final = max(len(record.fields) for record in records)
-        self.places: Final = _merged(
+        self.positions: Final = _merged(
             (key.encode() if isinstance(key, str) else key, part)
             for record in records
             for key, part in record.keyed_fields
         )
         for key in (0, UNSET_FIELDS.encode(), *(it.layout.tag_field.encode() for it in records)):
-            self.places.setdefault(key, _PLAIN)
+            self.positions.setdefault(key, _PLAIN)
         #: For any other key. A decoder also accepts a renamed field under its name in the code.
-        self.other: Final = _place_of(
+        self.other: Final = _position_of(
             frozenset(part for it in records for part in it.fields.values())
         )
 
 
-#: It is cached so that a recursive type has a finite number of places.
-_place_of: Final = lru_cache(maxsize=4096)(_Place)
-_PLAIN: Final = _Place(frozenset())
+#: It is cached so that a recursive type has a finite number of positions.
+_position_of: Final = lru_cache(maxsize=4096)(_Position)
+_PLAIN: Final = _Position(frozenset())
 
 
-def _merged(pairs: Iterable[tuple[Any, Part]]) -> dict[Any, _Place]:
+def _merged(pairs: Iterable[tuple[Any, Part]]) -> dict[Any, _Position]:
     parts: dict[Any, set[Part]] = {}
     for key, part in pairs:
         parts.setdefault(key, set()).add(part)
-    return {key: _place_of(frozenset(each)) for key, each in parts.items()}
+    return {key: _position_of(frozenset(each)) for key, each in parts.items()}
 
 
-def _tag_bytes(record: Record) -> bytes:
+def _tag_bytes(record: RecordNode) -> bytes:
     is_array, field, tag = record.layout
     if tag is None:
         return b""
@@ -137,23 +137,23 @@ def _tag_bytes(record: Record) -> bytes:
 
 
 @lru_cache(maxsize=256)
-def _place_of_call(record: Record) -> _Place:
-    return _Place(frozenset([Part("", "", Slot(), records={record.layout: record})]))
+def _position_of_call(record: RecordNode) -> _Position:
+    return _Position(frozenset([Part("", "", Slot(), records={record.layout: record})]))
 
 
 def has_searched_text(parts: Iterable[Part]) -> bool:
     """Return True if one of these parts has a pattern for which the square of a text's length counts."""
-    return _Place(frozenset(parts)).is_searched
+    return _Position(frozenset(parts)).is_searched
 
 
-def count_values(call: bytes, record: Record | None, limit: int) -> int:
+def count_values(call: bytes, record: RecordNode | None, limit: int) -> int:
     """Count the values of a call. Raise `TooMany` beyond ``limit``, or `TooDeep`.
 
     ``record`` describes the call, if the application has declared it.
     """
     scan = _Scan(call, limit)
     with suppress(IndexError):  # The decoder refuses a truncated call.
-        scan.value(0, _PLAIN if record is None else _place_of_call(record), 0)
+        scan.value(0, _PLAIN if record is None else _position_of_call(record), 0)
     if scan.left < 0:
         raise TooMany
     return limit - scan.left
@@ -163,14 +163,14 @@ class _Scan:
     """One pass over a call. A container counts its items before they are read.
 
     A Python call for each token would cost more than decoding does. So the loops step over short tokens
-    themselves, with `_Place.plain_sizes`.
+    themselves, with `_Position.plain_sizes`.
     """
 
     def __init__(self, call: bytes, limit: int) -> None:
         self._call: Final = call
         self.left = limit
 
-    def value(self, at: int, place: _Place, depth: int) -> int:
+    def value(self, at: int, position: _Position, depth: int) -> int:
         """Count what the value at an offset adds, and return the offset after it."""
         call = self._call
         first = call[at]
@@ -182,44 +182,46 @@ class _Scan:
             count, is_map = int.from_bytes(call[at + 1 : at + 1 + width]), each == 2
             at += 1 + width
         else:
-            return self._scalar(at, place, depth)
+            return self._scalar(at, position, depth)
         depth += 1
         self.left -= count if depth < _LEVELS else count * (1 + depth // _LEVELS)
         if self.left < 0:
             raise TooMany
         if depth > MAX_NESTING:
             raise TooDeep
-        for start, fields in place.layouts[is_map]:
+        for start, fields in position.layouts[is_map]:
             if not start or call.startswith(start, at):
                 lacking = fields.width - count
                 self.left -= RECORD_VALUES + lacking if lacking > 0 else RECORD_VALUES
                 if is_map:
                     return self._named(at, count, fields, depth)
                 return self._positional(at, count, fields, depth)
-        return self._collection(at, count, is_map, place, depth)
+        return self._collection(at, count, is_map, position, depth)
 
-    def _scalar(self, at: int, place: _Place, depth: int) -> int:
+    def _scalar(self, at: int, position: _Position, depth: int) -> int:
         call = self._call
         first = call[at]
         if size := TOKEN_SIZES[first]:
-            if place.is_parsed and size > 1:
+            if position.is_parsed and size > 1:
                 self.left -= _PARSED_VALUES
             return at + size
         width, more = LONG_SCALARS[first]
         size = int.from_bytes(call[at + 1 : at + 1 + width])
-        self.left -= _values_of_long(size, place, depth, is_text=first >= 0xD9)
+        self.left -= _values_of_long(size, position, depth, is_text=first >= 0xD9)
         return at + 1 + width + more + size
 
-    def _collection(self, at: int, count: int, is_map: bool, place: _Place, depth: int) -> int:
-        items = place.items
+    def _collection(
+        self, at: int, count: int, is_map: bool, position: _Position, depth: int
+    ) -> int:
+        items = position.items
         if is_map:
             self.left -= RECORD_VALUES
             return self._keyed(
                 at, count, items.get("key", _PLAIN), items.get("value", _PLAIN), depth
             )
         item = items.get("item", _PLAIN)
-        if place.is_set or place.has_pairs:
-            return self._keyed(at, count, item, None, depth, are_pairs=place.has_pairs)
+        if position.is_set or position.has_pairs:
+            return self._keyed(at, count, item, None, depth, are_pairs=position.has_pairs)
         if "0" in items:  # a tuple of fixed length
             for index in range(count):
                 at = self.value(at, items.get(str(index), item), depth)
@@ -231,7 +233,7 @@ class _Scan:
         return at
 
     def _named(self, at: int, count: int, fields: _Fields, depth: int) -> int:
-        call, places = self._call, fields.places
+        call, positions = self._call, fields.positions
         while count:
             count -= 1
             start, first = at + 1, call[at]
@@ -240,23 +242,25 @@ class _Scan:
             else:
                 at = self.value(at, _PLAIN, depth)
                 start += LONG_SCALARS[first][0] if first in LONG_SCALARS else 0
-            place = places.get(call[start:at], fields.other)
+            position = positions.get(call[start:at], fields.other)
             at = (
-                at + size if (size := place.plain_sizes[call[at]]) else self.value(at, place, depth)
+                at + size
+                if (size := position.plain_sizes[call[at]])
+                else self.value(at, position, depth)
             )
         return at
 
     def _positional(self, at: int, count: int, fields: _Fields, depth: int) -> int:
         for index in range(count):
-            at = self.value(at, fields.places.get(index, fields.other), depth)
+            at = self.value(at, fields.positions.get(index, fields.other), depth)
         return at
 
     def _keyed(
         self,
         at: int,
         count: int,
-        key: _Place,
-        value: _Place | None,
+        key: _Position,
+        value: _Position | None,
         depth: int,
         *,
         are_pairs: bool = False,
@@ -290,13 +294,13 @@ def _is_container(first: int) -> bool:
     return 0x80 <= first < 0xA0 or first in LONG_CONTAINERS
 
 
-def _values_of_long(size: int, place: _Place, depth: int, *, is_text: bool) -> int:
+def _values_of_long(size: int, position: _Position, depth: int, *, is_text: bool) -> int:
     """Return what a long text, `bytes` or extension adds."""
     values = size * depth // _BYTE_LEVELS
-    if place.is_parsed:
+    if position.is_parsed:
         values += _PARSED_VALUES + is_text * size // _PARSED_BYTES
-    if place.is_matched and is_text:
-        searched = place.is_searched * size * size // _SEARCHED_BYTES_SQUARED
+    if position.is_matched and is_text:
+        searched = position.is_searched * size * size // _SEARCHED_BYTES_SQUARED
         values += size // _MATCHED_BYTES + searched
     return values
 

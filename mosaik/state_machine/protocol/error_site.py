@@ -46,7 +46,7 @@ class ErrorSite(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def as_cause(self) -> RemoteTraceback:
         return RemoteTraceback(self.node, self.index, self.frames)
 
-    def mark(self, failure: CommandFailed) -> CommandFailed:
+    def annotate(self, failure: CommandFailed) -> CommandFailed:
         """Store the site in a failure, whose copies then have it as their cause."""
         vars(failure).update(_node=self.node, _index=self.index, _frames=self.frames)
         return failure

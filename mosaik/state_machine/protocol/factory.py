@@ -33,24 +33,24 @@ def call_named(name: str, purpose: str) -> object:
 
 def _describe(error: Exception, module: str, attribute: str) -> str:
     """Say where the application's code has failed, or else how to correct the name."""
-    place = _place_in(module.partition(".")[0], error)
+    location = _location_in(module.partition(".")[0], error)
     if isinstance(error, ConfigError):
-        return f"{error}{place}"
+        return f"{error}{location}"
     if isinstance(error, SyntaxError):
         return f"SyntaxError: {error}"
-    if place and not isinstance(error, ImportError):
-        return f"{type(error).__name__}: {error}{place}"
+    if location and not isinstance(error, ImportError):
+        return f"{type(error).__name__}: {error}{location}"
     return f"{error}; {_remedy(error, module, attribute)}"
 
 
-def _place_in(package: str, error: Exception) -> str:
+def _location_in(package: str, error: Exception) -> str:
     """Name the last line of a package that an error has passed, or return ""."""
-    places = [
+    locations = [
         f" ({Path(frame.f_code.co_filename).name}, line {line})"
         for frame, line in walk_tb(error.__traceback__)
         if frame.f_globals.get("__name__", "").partition(".")[0] == package != "mosaik"
     ]
-    return places[-1] if places else ""
+    return locations[-1] if locations else ""
 
 
 def _remedy(error: Exception, module: str, attribute: str) -> str:

@@ -191,13 +191,13 @@ class Holds(Generic[E]):
 
     def _needed(self, batch: list[E]) -> dict[int, list[_Track]]:
         """Return the revisions of a batch that are needed, and by whom."""
-        places = [key if (key := each.key).isascii() else self._sort_key(key) for each in batch]
-        order = sorted(range(len(batch)), key=places.__getitem__)
-        places = [places[at] for at in order]
+        sort_keys = [key if (key := each.key).isascii() else self._sort_key(key) for each in batch]
+        order = sorted(range(len(batch)), key=sort_keys.__getitem__)
+        sort_keys = [sort_keys[at] for at in order]
         spans: list[tuple[range, bool, _Track]] = []
         for (low, high), track in self._tracks.items():
-            start = bisect_left(places, min(hold.low for hold in track.holds.values()))
-            span = range(start, bisect_left(places, high))
+            start = bisect_left(sort_keys, min(hold.low for hold in track.holds.values()))
+            span = range(start, bisect_left(sort_keys, high))
             if span and min(track.holds) < batch[-1].revision:
                 spans.append((span, low is None, track))
         needed: dict[int, list[_Track]] = {}

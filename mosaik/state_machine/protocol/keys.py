@@ -17,7 +17,7 @@ NO_END: Final = "\0"
 _ESCAPE: Final = 0x10FF00
 _NEEDS_ESCAPE: Final = re.compile("[\udc80-\udcff\U0010ff00-\U0010ffff]")
 _TO_SURROGATE: Final = {_ESCAPE + byte: 0xDC00 + byte for byte in range(0x80, 0x100)}
-#: Greater than every `sort_key`.
+#: Greater than every `text_sort_key`.
 _TOP: Final = chr(0x100)
 
 
@@ -38,23 +38,23 @@ def key_to_bytes(key: str) -> bytes:
     return key.translate(_TO_SURROGATE).encode(errors="surrogateescape")
 
 
-def sort_key(key: str) -> str:
+def text_sort_key(key: str) -> str:
     """Return a string that sorts as the key's bytes do. For ASCII it is the key, which saves memory."""
     return key if key.isascii() else key_to_bytes(key).decode("latin-1")
 
 
 def bounds_of(key: str, end: str) -> tuple[str, str]:
-    """Return the lowest `sort_key` in a range, and the lowest above it."""
-    low = sort_key(key)
+    """Return the lowest `text_sort_key` in a range, and the lowest above it."""
+    low = text_sort_key(key)
     if not end:
         return low, low + "\0"
-    return low, _TOP if end == NO_END else max(low, sort_key(end))
+    return low, _TOP if end == NO_END else max(low, text_sort_key(end))
 
 
 def in_range(key: str, start: str, end: str) -> bool:
     """Return True if a key is in a range."""
     low, high = bounds_of(start, end)
-    return low <= sort_key(key) < high
+    return low <= text_sort_key(key) < high
 
 
 def prefix_range(prefix: str) -> tuple[str, str]:

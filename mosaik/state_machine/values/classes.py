@@ -45,8 +45,8 @@ from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import allows_extra, validated_class
 from mosaik.errors import CodecError
 from mosaik.schema.model import class_tag
-from mosaik.state_machine.values.forms import is_foreign, is_left_to_class
-from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.keys import has_sort_keys
+from mosaik.state_machine.values.kind_change import is_foreign, is_left_to_class
 from mosaik.state_machine.values.shapes import (
     ATOMS,
     PARSED_ZONE,
@@ -159,7 +159,7 @@ def _unstorable(part: Any, cls: Any) -> str:
             "container, or the text, number or bytes that it can be made from, or call register_type()"
         )
     keys = get_args(part)[:1] if cls is Table else ()
-    if any(not variables_of(each) and not has_places(each, in_table=True) for each in keys):
+    if any(not variables_of(each) and not has_sort_keys(each, in_table=True) for each in keys):
         return (
             "the keys of a Table must be text, bytes, numbers, decimals, UUIDs, dates, datetimes, "
             "members of one enum, or tuples of them"
@@ -231,7 +231,8 @@ class Layout(NamedTuple):
         added: The fields that the saved parts lack, which get their defaults.
         removed: The saved fields that the class lacks.
         unset: The fields that the writer's class had and its instance lacked. They get any plain default.
-        is_foreign: Whether another kind of class wrote the parts; see `mosaik.state_machine.values.forms`.
+        is_foreign: Whether another kind of class wrote the parts; see
+        `mosaik.state_machine.values.kind_change`.
         private: The private attributes of a model that have a default.
         skipped: The saved fields that are read as if they were deleted. They are among the `added`.
     """

@@ -24,7 +24,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 
 from mosaik.encoding.annotations import bare_type, class_in, union_members
 from mosaik.encoding.wire_type import validated_class
-from mosaik.state_machine.values.keys import table_place_of
+from mosaik.state_machine.values.keys import table_sort_key_of
 
 #: In the order in which a number is converted.
 _NUMBERS: Final = (int, Decimal, float, bool)
@@ -49,7 +49,7 @@ class _Tuple(NamedTuple):
 
 
 class KeyType:
-    """The union of some declared types, for each of which `has_places` holds.
+    """The union of some declared types, for each of which `has_sort_keys` holds.
 
     Args:
         takes_values: Whether to convert a value to a member that does not equal it.
@@ -113,12 +113,12 @@ class KeyType:
             return bound
         return self._require(bound, self._convert(bound, is_bound=True), name)
 
-    def has_place(self, key: Any, place: bytes) -> bool:
+    def has_sort_key(self, key: Any, sort_key: bytes) -> bool:
         """Return False for a stored key that is not where this type would put it."""
         if not self._is_strict:
             return True
         converted = self._convert(key, is_bound=True)
-        return converted is not _NO_MATCH and table_place_of(converted) == place
+        return converted is not _NO_MATCH and table_sort_key_of(converted) == sort_key
 
     def _require(self, given: Any, converted: Any, name: str) -> Any:
         if converted is not _NO_MATCH:
@@ -219,12 +219,14 @@ class KeyType:
 
 
 def _equal_numbers(number: Any, classes: list[Any]) -> Iterator[Any]:
-    place = table_place_of(number)  # It refuses NaN, and a `Decimal` that is too large to convert.
+    sort_key = table_sort_key_of(
+        number
+    )  # It refuses NaN, and a `Decimal` that is too large to convert.
     for cls in classes:
         # A float counts as the digits that it is written with, and those must be exact.
         given = float.__repr__(number) if cls is Decimal and isinstance(number, float) else number
         with suppress(ArithmeticError):  # An infinity is no integer.
-            if table_place_of(converted := cls(given)) == place:
+            if table_sort_key_of(converted := cls(given)) == sort_key:
                 yield converted
 
 

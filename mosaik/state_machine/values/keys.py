@@ -5,7 +5,7 @@ The bytes name no class, and are part of the log format. Records are unsupported
 code, and their fields may change with a release.
 
 Only a `Table` takes a `datetime` or a `Decimal`. A dict or set of those is stored in one row, and such a set
-has another order. Giving them places would move stored rows, so `place_of` must go on refusing them.
+has another order. Giving them sort keys would move stored rows, so `sort_key_of` must go on refusing them.
 """
 
 import struct
@@ -47,7 +47,7 @@ TIMES: Final = frozenset(KINDS[each] for each in (_DATE, _NAIVE, _AWARE))
 _ESCAPED: Final = b"\x00\xff"
 _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, PeerId)
 _TABLE_ONLY: Final = (datetime, Decimal)
-#: The most digits of a `Decimal` on each side of its point. `1E+999999` is short, but its place is not.
+#: The most digits of a `Decimal` on each side of its point. `1E+999999` is short, but its sort key is not.
 _MAX_DIGITS: Final = 2000
 #: What precedes a small whole number, by its size in bytes.
 _STARTS: Final = [_NUMBER + (0x8000 + size).to_bytes(2) for size in range(9)]
@@ -56,10 +56,10 @@ _DAY_MICROSECONDS: Final = 86_400_000_000
 
 
 class UnsupportedKey(TypeError):
-    """A hashable value has no place in the order of keys."""
+    """A hashable value has no sort key in the order of keys."""
 
 
-def place_of(key: Any) -> bytes:
+def sort_key_of(key: Any) -> bytes:
     """Return the bytes of a key. Raise `TypeError` if it has none."""
     parts: Any = key
     if isinstance(key, str):
@@ -67,7 +67,7 @@ def place_of(key: Any) -> bytes:
     if isinstance(key, int):
         return _whole(int(key)) + END
     if isinstance(key, tuple):
-        return _TUPLE + b"".join(map(place_of, parts)) + END
+        return _TUPLE + b"".join(map(sort_key_of, parts)) + END
     if isinstance(key, bytes):
         return _BYTES + key.replace(END, _ESCAPED) + END
     if isinstance(key, float) and not isnan(key):
@@ -75,8 +75,8 @@ def place_of(key: Any) -> bytes:
     return _other(key)
 
 
-def table_place_of(key: Any) -> bytes:
-    """Do `place_of` for the key of a `Table`. The commonest keys come first, for speed."""
+def table_sort_key_of(key: Any) -> bytes:
+    """Do `sort_key_of` for the key of a `Table`. The commonest keys come first, for speed."""
     parts: Any = key
     if type(key) is int and 0 <= key < 2**64:
         size = (key.bit_length() + 7) // 8
@@ -86,9 +86,9 @@ def table_place_of(key: Any) -> bytes:
     if type(key) is datetime:
         return _moment(key)
     if isinstance(key, tuple):
-        return _TUPLE + b"".join(map(table_place_of, parts)) + END
+        return _TUPLE + b"".join(map(table_sort_key_of, parts)) + END
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
-        return place_of(key)
+        return sort_key_of(key)
     return _moment(key) if isinstance(key, datetime) else _decimal(key)
 
 
@@ -100,24 +100,24 @@ def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
         before += _TUPLE
         for each in parts:
             yield from parts_of(each, before)
-            before += table_place_of(each)
+            before += table_sort_key_of(each)
     elif key is not None:
-        yield before, KINDS[table_place_of(key)[:1]]
+        yield before, KINDS[table_sort_key_of(key)[:1]]
 
 
-def stored_key(key: Any, place: bytes) -> Any:
+def stored_key(key: Any, sort_key: bytes) -> Any:
     """Return a key with a fixed offset in place of each time zone.
 
-    New rules for a zone would move a time away from its place. Python also takes both occurrences of a
+    New rules for a zone would move a time away from its sort key. Python also takes both occurrences of a
     repeated hour for equal within their zone, and neither for equal to a time in another.
     """
     parts: Any = key
-    if type(key) in (str, int) or _AWARE[0] not in place or isinstance(key, Enum):
+    if type(key) in (str, int) or _AWARE[0] not in sort_key or isinstance(key, Enum):
         return key
     if isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
         return key if type(key.tzinfo) is timezone else key.replace(tzinfo=timezone(offset), fold=0)
     if isinstance(key, tuple):
-        fixed = tuple([stored_key(each, place) for each in parts])
+        fixed = tuple([stored_key(each, sort_key) for each in parts])
         return parts if all(map(is_, fixed, parts)) else fixed
     return key
 
@@ -134,10 +134,10 @@ def _moment(moment: datetime) -> bytes:
 
 
 def _decimal(number: Decimal) -> bytes:
-    """Place a decimal among the other numbers: after the float below it, and there by its digits."""
+    """Sort a decimal among the other numbers: after the float below it, and there by its digits."""
     exponent = number.as_tuple().exponent
     if not isinstance(exponent, int):
-        return place_of(float("nan" if number.is_nan() else number))
+        return sort_key_of(float("nan" if number.is_nan() else number))
     if max(-exponent, number.adjusted() + 1) > _MAX_DIGITS:
         raise UnsupportedKey(
             f"a Decimal with more than {_MAX_DIGITS} digits before or after its point cannot be a "
@@ -147,7 +147,7 @@ def _decimal(number: Decimal) -> bytes:
     numerator, denominator = number.as_integer_ratio()
     whole, rest = divmod(numerator, denominator)
     if not rest:
-        return place_of(whole)
+        return sort_key_of(whole)
     nearest = float(number)
     if (exact := Decimal.from_float(nearest)) == number:  # noqa: FURB164 - `Decimal()` may trap
         return _real(nearest)
@@ -184,7 +184,7 @@ def _other(key: Any) -> bytes:
         return _DATE + key.toordinal().to_bytes(3)
     if isinstance(key, Enum):
         is_simple = type(key.value) in (int, str, bytes, float, bool)
-        return MEMBER + place_of(key.value if is_simple else (stored_member_name(key),))
+        return MEMBER + sort_key_of(key.value if is_simple else (stored_member_name(key),))
     hash(key)  # Python's own error is the best one for a list.
     what = "NaN" if isinstance(key, float) else f"a {type(key).__name__}"
     raise UnsupportedKey(
@@ -195,8 +195,8 @@ def _other(key: Any) -> bytes:
     )
 
 
-def has_places(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
-    """Return True if `place_of`, or `table_place_of`, tells all keys of a declared type apart."""
+def has_sort_keys(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
+    """Return True if `sort_key_of`, or `table_sort_key_of`, tells all keys of a declared type apart."""
     enums: set[type] = set()
     members = [*map(bare_type, union_members(bare_type(of)))]
     for member in members:
@@ -207,7 +207,7 @@ def has_places(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
             enums.add(cls)
         elif cls is tuple and arguments and depth < 8:  # An alias can be recursive.
             if not all(
-                it is ... or has_places(it, depth + 1, in_table=in_table) for it in arguments
+                it is ... or has_sort_keys(it, depth + 1, in_table=in_table) for it in arguments
             ):
                 return False
         elif member is not None and cls not in _SIMPLE + (_TABLE_ONLY if in_table else ()):
@@ -216,8 +216,8 @@ def has_places(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
 
 
 def require_same_key(stored: object, key: object) -> None:
-    """Refuse a key that has the place of another, which only members of two enums can."""
-    if stored != key and stored != stored_key(key, table_place_of(key)):
+    """Refuse a key that has the sort key of another, which only members of two enums can."""
+    if stored != key and stored != stored_key(key, table_sort_key_of(key)):
         raise UnsupportedKey(
             f"{key!r:.100} and {stored!r:.100} cannot be told apart as keys; use members of one enum"
         )

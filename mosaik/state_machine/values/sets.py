@@ -10,14 +10,14 @@ from typing import Any, Final
 
 from mosaik.encoding.annotations import class_in
 from mosaik.encoding.codec import Codec, PlainCodec
-from mosaik.state_machine.values.keys import UnsupportedKey, place_of
+from mosaik.state_machine.values.keys import UnsupportedKey, sort_key_of
 
 _codec: Final[Codec[Any]] = PlainCodec(Any)
 
 
 def _encode(item: Any) -> bytes:
     with suppress(UnsupportedKey):
-        return place_of(item)
+        return sort_key_of(item)
     try:
         return _codec.encode_canonical(item)
     except (OverflowError, UnicodeEncodeError):  # State may hold what no command can.

@@ -40,7 +40,7 @@ from mosaik.encoding.stored_names import stored_names
 from mosaik.errors import CodecError
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes, Layout, has_identity
 from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.forms import class_defaults, convert, in_field_order
+from mosaik.state_machine.values.kind_change import class_defaults, convert, in_field_order
 from mosaik.state_machine.values.object_state import states_within
 from mosaik.state_machine.values.shapes import (
     ATOMS,

@@ -20,7 +20,7 @@ from mosaik.state_machine.values.keys import (
     parts_of,
     require_same_key,
     stored_key,
-    table_place_of,
+    table_sort_key_of,
 )
 
 K = TypeVar("K")
@@ -106,15 +106,15 @@ class Table(MutableMapping[K, V]):
         """
         _require_valid_limit(limit)
         low, high = self._limits(start, stop, prefix, after, reverse)
-        places = [*islice(self._places(low, high, reverse), limit)]
-        for place in places:
-            self._delete_at(place)
-        return len(places)
+        sort_keys = [*islice(self._sort_keys(low, high, reverse), limit)]
+        for sort_key in sort_keys:
+            self._delete_at(sort_key)
+        return len(sort_keys)
 
     def _limits(
         self, start: object, stop: object, prefix: object, after: object, reverse: bool
     ) -> tuple[bytes, bytes]:
-        """Return the lowest place of a range, and the place before which it ends."""
+        """Return the lowest sort key of a range, and the sort key before which it ends."""
         cursor: Any = after
         if type(after) is list:  # JSON has no tuples.
             cursor = tuple(cursor)
@@ -138,13 +138,13 @@ class Table(MutableMapping[K, V]):
                 # Only a declared union has both dates and datetimes, and no date equals a datetime.
                 others = [it for it in others if not _are_date_and_datetime(kind, it[0])]
             if others:
-                found, place = others[0]
+                found, sort_key = others[0]
                 is_lone = found == "a tuple"
                 raise TypeError(
-                    f"{name}={given!r:.100} has {kind} where the key {self._key_at(place)!r:.100} has "
+                    f"{name}={given!r:.100} has {kind} where the key {self._key_at(sort_key)!r:.100} has "
                     f"{found}; {'write a tuple of one item as (item,)' if is_lone else 'convert one of them'}"
                 )
-        return bound, table_place_of(bound)
+        return bound, table_sort_key_of(bound)
 
     def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
         """Return the other kinds that follow some bytes, if they are there by mistake, each with a row.
@@ -153,85 +153,85 @@ class Table(MutableMapping[K, V]):
         """
         found: dict[str, bytes] = {}
         low = before
-        while (place := self._first_place(low, before + AFTER)) is not None:
-            first = place[len(before)]
+        while (sort_key := self._first_sort_key(low, before + AFTER)) is not None:
+            first = sort_key[len(before)]
             low = before + bytes([first + 1])
             if other := KINDS.get(bytes([first])):
-                found[other] = place
+                found[other] = sort_key
         has_own_kind = found.pop(kind, None) is not None
         return [
-            (other, place)
-            for other, place in found.items()
-            if {kind, other} <= TIMES or self._is_stray(place, {kind, other}, has_own_kind)
+            (other, sort_key)
+            for other, sort_key in found.items()
+            if {kind, other} <= TIMES or self._is_stray(sort_key, {kind, other}, has_own_kind)
         ]
 
-    def _is_stray(self, place: bytes, kinds: set[str], has_own_kind: bool) -> bool:
+    def _is_stray(self, sort_key: bytes, kinds: set[str], has_own_kind: bool) -> bool:
         """Return True if a row has another kind than a bound, and no declared union explains that."""
         if self._key_type is None:
             return not has_own_kind or KINDS[MEMBER] in kinds
-        return not self._key_type.has_place(self._key_at(place), place)
+        return not self._key_type.has_sort_key(self._key_at(sort_key), sort_key)
 
-    def _span(self, prefix: object, place: bytes) -> tuple[bytes, bytes]:
-        """Return the bounds of the places whose keys start with a prefix."""
+    def _span(self, prefix: object, sort_key: bytes) -> tuple[bytes, bytes]:
+        """Return the bounds of the sort keys whose keys start with a prefix."""
         if not isinstance(prefix, tuple | str | bytes):
             raise TypeError(
                 f"prefix must be text, bytes or a tuple, not {prefix!r:.100}; use start="
             )
         inner = 0 if self._key_type is None else self._key_type.open_tuples(prefix)
-        first = place[: -1 - inner]  # without each `END` that the keys need not have
+        first = sort_key[: -1 - inner]  # without each `END` that the keys need not have
         if not isinstance(prefix, bytes):
             return first, first + AFTER
         stem = first.rstrip(b"\xff")
         return first, stem[:-1] + bytes([stem[-1] + 1])
 
-    def _first_place(self, low: bytes, high: bytes) -> bytes | None:
+    def _first_sort_key(self, low: bytes, high: bytes) -> bytes | None:
         return next(self._pairs.irange(low, high, (True, False)), None)
 
-    def _places(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
+    def _sort_keys(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
         """Iterate without decoding any row. The table must not change meanwhile."""
         return self._pairs.irange(low, high, (True, False), reverse)
 
     def _estimate_between(self, low: bytes, high: bytes) -> int:
         return self._pairs.bisect_left(high) - self._pairs.bisect_left(low)
 
-    def _delete_at(self, place: bytes) -> None:
-        del self._pairs[place]
+    def _delete_at(self, sort_key: bytes) -> None:
+        del self._pairs[sort_key]
 
-    def _key_at(self, place: bytes) -> K:
-        return self._pairs[place][0]
+    def _key_at(self, sort_key: bytes) -> K:
+        return self._pairs[sort_key][0]
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[K, V]]:
-        while place := next(self._pairs.irange(low, high, (True, False), reverse), None):
-            yield self._pairs[place]
-            low, high = (low, place) if reverse else (place + END, high)
+        while sort_key := next(self._pairs.irange(low, high, (True, False), reverse), None):
+            yield self._pairs[sort_key]
+            low, high = (low, sort_key) if reverse else (sort_key + END, high)
 
     def _find(self, key: Any) -> Any:
-        """Return the place of a key's row, or None."""
-        place = table_place_of(key)
-        if place not in self._pairs and self._key_type is not None:
-            place = table_place_of(key := self._key_type.bound(key))
-        if (pair := self._pairs.get(place)) is None:
+        """Return the sort key of a key's row, or None."""
+        sort_key = table_sort_key_of(key)
+        if sort_key not in self._pairs and self._key_type is not None:
+            sort_key = table_sort_key_of(key := self._key_type.bound(key))
+        if (pair := self._pairs.get(sort_key)) is None:
             return None
         require_same_key(pair[0], key)
-        return place
+        return sort_key
 
     def __getitem__(self, key: K) -> V:
-        if (place := self._find(key)) is None:
+        if (sort_key := self._find(key)) is None:
             raise KeyError(key)
-        return self._pairs[place][1]
+        return self._pairs[sort_key][1]
 
     def __setitem__(self, key: K, value: V) -> None:
         if self._key_type is not None:
             key = self._key_type.key(key)
-        place = table_place_of(key)
-        stored, _ = self._pairs.get(place, (stored_key(key, place), value))
+        sort_key = table_sort_key_of(key)
+        stored, _ = self._pairs.get(sort_key, (stored_key(key, sort_key), value))
         require_same_key(stored, key)
-        self._pairs[place] = stored, value
+        self._pairs[sort_key] = stored, value
 
     def __delitem__(self, key: K) -> None:
-        if (place := self._find(key)) is None:
+        if (sort_key := self._find(key)) is None:
             raise KeyError(key)
-        del self._pairs[place]
+        del self._pairs[sort_key]
 
     def __len__(self) -> int:
         return len(self._pairs)
@@ -272,12 +272,12 @@ class Bounds(NamedTuple):
 
 
 def locate(table: Table[Any, Any], bounds: Bounds) -> tuple[bytes, bytes, int]:
-    """Return the lowest place that a range allows, the place of its last row, and about how many rows it has.
+    """Return a range's lowest allowed sort key, the sort key of its last row, and an estimate of its rows.
 
-    Both places are empty if it has no row. Only the ends of the range are read.
+    Both sort keys are empty if it has no row. Only the ends of the range are read.
     """
     low, high = table._limits(*bounds, reverse=False)  # pyright: ignore[reportPrivateUsage]
-    if (last := next(table._places(low, high, True), None)) is None:  # pyright: ignore[reportPrivateUsage]
+    if (last := next(table._sort_keys(low, high, True), None)) is None:  # pyright: ignore[reportPrivateUsage]
         return b"", b"", 0
     return low, last, table._estimate_between(low, high)  # pyright: ignore[reportPrivateUsage]
 

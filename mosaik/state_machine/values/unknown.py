@@ -1,7 +1,8 @@
 """How code of an older version reads the results and events of a newer one.
 
 A value names its classes, so its reader finds the enum members and classes that it lacks by itself. A
-member of a `Literal` is a plain value, which only the declared type shows to be new: `mark_literals`.
+member of a `Literal` is a plain value, which only the declared type shows to be new:
+`replace_unknown_literals`.
 """
 
 from collections import abc
@@ -58,14 +59,14 @@ def _part_types(of: Any, names: Sequence[Any], count: int) -> list[Any]:
 
 @cached_by_type
 def literals_digest(of: Any) -> bytes:
-    """Return a hash of the literals within a type. A reader with the same one needs no `mark_literals`."""
+    """Hash the literals within a type. A reader with the same hash can skip `replace_unknown_literals`."""
     found = [
         (path, get_args(it)) for path, it in annotations_within(of) if get_origin(it) is Literal
     ]
     return bytes(Digest.hash(repr(found).encode()))
 
 
-def mark_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
+def replace_unknown_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
     """Return a result with an `Unknown` for each value that the `Literal` in its place lacks.
 
     `done` has the objects that were visited, by `id`, because a result may contain itself.
@@ -87,9 +88,12 @@ def mark_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
                 if declared is not class_in(member):  # a typed dict
                     names = (*[""] * len(value), *value)
                 types = _part_types(member, names, len(parts))
-                marked = [mark_literals(*each, done) for each in zip(parts, types, strict=False)]
-                if not all(map(is_, marked, parts)):
+                replaced = [
+                    replace_unknown_literals(*each, done)
+                    for each in zip(parts, types, strict=False)
+                ]
+                if not all(map(is_, replaced, parts)):
                     empty = shape.new() if shape.is_mutable else None
-                    done[id(value)] = shape.build(empty, names, marked)
+                    done[id(value)] = shape.build(empty, names, replaced)
                 break
     return done.get(id(value), value)

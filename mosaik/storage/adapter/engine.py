@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-An engine holds segments and a metadata record for each of many logs. A `Storage` has one table of
+An engine holds segments and metadata for each of many logs. A `Storage` has one table of
 entries and one state record. The adapter maps the first onto the second, and one commit onto one
 `Batch`.
 

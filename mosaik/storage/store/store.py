@@ -370,7 +370,7 @@ class EngineStore:
             return self.catalog.with_key(key)
 
     def logs_with_commands(self) -> list[LogIdentity]:
-        """Return the logs that hold a command, pruned or not. It skips those with a corrupt metadata."""
+        """Return the logs that hold a command, pruned or not. It skips those with corrupt metadata."""
         found: list[LogIdentity] = []
         with self._lock, self.translate_errors():
             self._require_usable()

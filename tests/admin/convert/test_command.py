@@ -24,7 +24,7 @@ from mosaik.errors import ConfigError, StorageMismatch
 from mosaik.machines.machine.declarations.emitter import restore_events
 from mosaik.machines.machine.declarations.schedule import timers_in
 from mosaik.machines.machine.evaluation.effects import decode_effects
-from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC
 from mosaik.machines.machine.rows.store import DEFINE, INDEXED, PUT, SORTED, Change, Rows
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import EntryKind, seal
@@ -315,7 +315,7 @@ def test_generic_model_that_was_saved_without_its_tag_is_refused() -> None:
 def each_state() -> Iterator[Rows]:
     """Yield the rows of the converted `Machine` at its snapshot, and after each later command."""
     (header,) = [it for it in check_backup(OUTPUT).logs if it.snapshot.metadata.machine.contents]  # type: ignore[union-attr]
-    chunks = dropwhile(SNAPSHOT_MARK.__ne__, read_snapshot_chunks(OUTPUT, header))
+    chunks = dropwhile(SNAPSHOT_MAGIC.__ne__, read_snapshot_chunks(OUTPUT, header))
     state = Rows()
     state.restore(restore_events(EventHistory(), islice(chunks, 1, None)))
     yield state

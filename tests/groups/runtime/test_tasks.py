@@ -251,12 +251,12 @@ async def test_task_waits_visibly_in_safe_mode_and_for_code_that_has_it(nodes: N
 def test_count_between_two_places_agrees_with_a_scan_across_leaves() -> None:
     rows = Collection(is_indexed=False)
     assert rows.count_between(0, 1) == 0
-    for place in range(1500):
-        rows.put(place, None, None)
-    for place in range(300, 900):
-        rows.delete(place)
+    for sort_key in range(1500):
+        rows.put(sort_key, None, None)
+    for sort_key in range(300, 900):
+        rows.delete(sort_key)
     for low, high in combinations(range(-64, 1600, 32), 2):
-        scanned = sum(len(places) for places, _, _ in rows.scan(low, high))
+        scanned = sum(len(sort_keys) for sort_keys, _, _ in rows.scan(low, high))
         assert rows.count_between(low, high) == scanned
 
 

@@ -9,7 +9,7 @@ from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
-from mosaik.machines.machine.evaluation.pending_defaults import set_marks
+from mosaik.machines.machine.evaluation.pending_defaults import set_usage_flags
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.replication import spec_builder
 from mosaik.schema.contents import EncodedDefaults
@@ -183,7 +183,7 @@ def test_comparison_lists_an_edited_default_with_both_values() -> None:
         ),
         (
             test_default_that_is_not_in_force_is_kept_when_it_is_edited,
-            edits(set_marks, "{*marks} - rows.heads.keys()", "()"),
+            edits(set_usage_flags, "{*flags} - rows.heads.keys()", "()"),
         ),
         (
             test_default_on_which_a_row_depends_outlives_a_rollback_and_other_changes,

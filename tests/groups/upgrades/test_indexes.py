@@ -77,7 +77,7 @@ def test_index_of_an_added_field_has_its_recorded_default() -> None:
     assert [tax for tax, _ in (*harness.machine.by, *harness.machine.twin)] == [8, 8]
 
 
-def test_record_without_a_schema_puts_no_index_in_force_among_peers() -> None:
+def test_spec_without_a_schema_puts_no_index_in_force_among_peers() -> None:
     harness: Any = MachineHarness(release(version(2)), version=1)
     harness._load(release(index(), version(2)))
     harness._runner.is_replica = True

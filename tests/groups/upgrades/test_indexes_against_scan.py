@@ -150,7 +150,9 @@ BUGS: Final[dict[str, Change]] = {
     "takes equal entries for the same": edits(Tracker._replace, "is_same(old, new)", "old == new"),
     "keeps old entries": skips(Tracker._delete),
     "keeps entries of a replaced source": edits(Tracker._clear, "self._table.clear()", "pass"),
-    "overwrites a duplicate": edits(Tracker._insert, "table.rows.get(place) is not None", "False"),
+    "overwrites a duplicate": edits(
+        Tracker._insert, "table.rows.get(sort_key) is not None", "False"
+    ),
     "misses a swap of attributes": edits(
         Tracker._follow_rows, " == self._index.definition.source", ""
     ),
@@ -220,8 +222,10 @@ def test_index_that_is_built_between_commands_equals_a_scan() -> None:
 
 
 CURSOR_BUGS: Final[dict[str, Change]] = {
-    "ignores the row at the cursor": edits(Tracker._follow_rows, "place > ", "place >= "),
-    "maintains rows after the cursor": edits(Tracker._follow_rows, "place > self._cursor", "False"),
+    "ignores the row at the cursor": edits(Tracker._follow_rows, "sort_key > ", "sort_key >= "),
+    "maintains rows after the cursor": edits(
+        Tracker._follow_rows, "sort_key > self._cursor", "False"
+    ),
     "ignores rows before the cursor": skips(IndexKeeper._update_unfinished),
     "goes on after an assignment": edits(IndexKeeper._update_unfinished, "cursor=None, ", ""),
     "skips the first row of a slice": edits(

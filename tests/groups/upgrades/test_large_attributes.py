@@ -141,7 +141,7 @@ def test_check_counts_a_recorded_default_as_a_stored_value() -> None:
         harness.restart(release(FAX, field("note: str = 'new'")))
 
 
-def test_field_that_a_record_without_a_schema_has_stored_is_not_dropped() -> None:
+def test_field_that_a_spec_without_a_schema_has_stored_is_not_dropped() -> None:
     harness: Harness = MachineHarness(release(FAX, version(2)), version=1)
     run(harness, FILL)
     harness.restart(release(version(2)))

@@ -17,7 +17,7 @@ from mosaik import Machine, Since, Unknown, command, query
 from mosaik.coordination import watch
 from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
-from mosaik.state_machine.values.unknown import mark_literals
+from mosaik.state_machine.values.unknown import replace_unknown_literals
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 from tests.groups.upgrades.support import Nodes
@@ -162,7 +162,7 @@ class Typed(TypedDict):
     ],
 )
 def test_only_a_value_that_its_literal_lacks_is_marked(of: Any, result: Any, expected: Any) -> None:
-    assert mark_literals(result, of, {}) == expected
+    assert replace_unknown_literals(result, of, {}) == expected
 
 
 def holding(of: Any) -> Any:

@@ -21,7 +21,7 @@ _finish: Final = lifecycle.finish
 
 
 def _drop(store: TaskStore, task: TaskState, now_ms: int, **options: bool) -> None:
-    if task.place % 2:  # The others are repeated, as the run expects of some.
+    if task.position % 2:  # The others are repeated, as the run expects of some.
         _finish(store, task, now_ms)
     else:
         _interrupt(store, task, now_ms, **options)

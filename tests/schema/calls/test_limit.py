@@ -229,10 +229,10 @@ RULES: Final[dict[Callable[[], None], Change]] = {
     ),
     renamed_field_counts_under_both_names: edits(values._Scan._named, "fields.other", "_PLAIN"),
     long_parsed_text_counts_by_its_length: edits(
-        values._values_of_long, "place.is_parsed", "False"
+        values._values_of_long, "position.is_parsed", "False"
     ),
     searched_text_counts_by_the_square_of_its_length: edits(
-        values._values_of_long, "place.is_searched", "0"
+        values._values_of_long, "position.is_searched", "0"
     ),
     deep_values_count_more: edits(values._Scan.value, "depth // _LEVELS", "0"),
     deep_bytes_count_more: edits(values._values_of_long, "size * depth", "0"),

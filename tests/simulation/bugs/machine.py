@@ -157,7 +157,7 @@ def timer_is_decided_on_the_applied_state(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.TIP, seeds=3)
 def failed_timer_keeps_its_due_time(patch: pytest.MonkeyPatch) -> None:
     """Its postponement is discarded with the other effects of its command."""
-    edits(Runner.run, "(error))), fired", "(error)))").plant(patch)
+    edits(Runner.run, "failure, fired)", "failure)").plant(patch)
 
 
 @machine_bug(Property.LIVENESS, Property.ADMITTED_RUN, seeds=10)

@@ -103,7 +103,7 @@ def field_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.RECORDED_DEFAULT, seeds=10, machine=True, scenario=_ROLLOUTS)
 def used_default_is_replaced(patch: pytest.MonkeyPatch) -> None:
     """A leader ignores the marks, and replaces or drops a default on which rows depend."""
-    edits(RowsCode.amended, "marks_in(self._runner.rows)", "frozenset()").plant(patch)
+    edits(RowsCode.amended, "usage_flags_in(self._runner.rows)", "frozenset()").plant(patch)
 
 
 @bug(Property.VERSION_IN_FORCE, seeds=20, machine=True, scenario=_REMOVALS)

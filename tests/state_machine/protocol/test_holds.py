@@ -11,7 +11,7 @@ from mosaik.machines.key_value import Delete, Put, Range, SetHistory, Transactio
 from mosaik.state_machine.protocol import holds
 from mosaik.state_machine.protocol.events import EventHistory, EventRequest, size_of
 from mosaik.state_machine.protocol.holds import Holds, Scope
-from mosaik.state_machine.protocol.keys import sort_key
+from mosaik.state_machine.protocol.keys import text_sort_key
 from tests.machines.test_key_value import apply, query
 from tests.machines.test_key_value_ranges import KEYS, refusal, restored
 
@@ -21,7 +21,7 @@ A, B = Scope("a", "b"), Scope("b", "c")
 def with_holds(clock: Any = float) -> tuple[KeyValue, EventHistory]:
     machine = KeyValue(history_events=1)
     history = machine._store.history
-    history.holds = Holds(clock, sort_key, size_of)
+    history.holds = Holds(clock, text_sort_key, size_of)
     return machine, history
 
 

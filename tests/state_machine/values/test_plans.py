@@ -204,10 +204,10 @@ def test_models_from_one_template_need_no_walk_and_share_nothing_mutable() -> No
 
 def test_common_keys_of_a_table_have_the_places_of_the_general_path() -> None:
     for key in 0, 1, 255, 256, -1, 2**64 - 1, 2**64, "", "a\0b", "\ud800":
-        assert keys.table_place_of(key) == keys.place_of(key)
+        assert keys.table_sort_key_of(key) == keys.sort_key_of(key)
     for moment in map(timed_records.random_time, map(Random, range(30))):
         general = timed_records.Moment.combine(moment, moment.timetz())
-        assert keys.table_place_of(moment) == keys.table_place_of(general)
+        assert keys.table_sort_key_of(moment) == keys.table_sort_key_of(general)
 
 
 def test_plans_agree_on_values_of_changed_classes() -> None:

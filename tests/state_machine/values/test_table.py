@@ -16,7 +16,7 @@ import pytest
 
 from mosaik import Machine, Table, query
 from mosaik.errors import ConfigError
-from mosaik.state_machine.values.keys import place_of, table_place_of
+from mosaik.state_machine.values.keys import sort_key_of, table_sort_key_of
 from mosaik.testing import MachineHarness
 from tests.machines.machine.evaluation.replicas import Replicas
 from tests.state_machine.values.everyday import Plan
@@ -187,13 +187,13 @@ def test_both_occurrences_of_a_repeated_hour_are_keys() -> None:
 
 def test_key_keeps_the_bytes_under_which_stored_rows_are_found() -> None:
     key = (None, -1.5, 300, b"\0", "é", UUID(int=1), date(2020, 1, 2), Plan.FREE)
-    assert place_of(key).hex() == (
+    assert sort_key_of(key).hex() == (
         "f6f0f27ffffe014008000000000000f28002012c00f400ff00f5c3a900f70000"
         "0000000000000000000000000001f80b4092f9f5667265650000"
     )
-    assert table_place_of(key) == place_of(key)
+    assert table_sort_key_of(key) == sort_key_of(key)
     later = Decimal("-1.1"), datetime.max, datetime(2020, 1, 2, tzinfo=UTC)
-    assert table_place_of(later).hex() == (
+    assert table_sort_key_of(later).hex() == (
         "f6f27ffffe01400e666666666666ff3900fa0461041fe9767ffffb00e25b2ffcd4c00000"
     )
 

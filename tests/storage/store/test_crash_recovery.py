@@ -145,7 +145,7 @@ def assert_lost_batch_is_detected(path: Path, change: MakeBatch) -> None:
     disk.cache = before
     for _ in range(2):
         store = open_disk(disk, path)
-        with pytest.raises(CorruptEntry, match="number 1, and number 2 was acknowledged; restore"):
+        with pytest.raises(CorruptEntry, match="revision is 1, and 2 was acknowledged; restore"):
             store.log(identity())
         [finding] = scan_inspected_log(inspect_log(store, LOG))
         assert "lacks the last vote" in finding.reason

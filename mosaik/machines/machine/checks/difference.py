@@ -87,7 +87,7 @@ class Difference:
         if name in self._attributes:
             return True
         leaves = rows.collections[HEADERS].scan() if HEADERS in rows.collections else ()
-        ids = (each for places, _, _ in leaves for each in places)
+        ids = (each for sort_keys, _, _ in leaves for each in sort_keys)
         return self._has_suspect(ids, partial(find_header, rows))
 
     def find(self, name: str, head: Head, row: Row | None, header_of: HeaderOf) -> Misfit | None:
@@ -127,7 +127,7 @@ class Difference:
     def find_in_rows(
         self, name: str, rows: Rows, check: Callable[[], None]
     ) -> tuple[Misfit, Any] | None:
-        """Return an attribute's first misfit, with the place of its row or None for the head."""
+        """Return an attribute's first misfit, with the sort key of its row or None for the head."""
         head, header_of = rows.heads.get(name), partial(find_header, rows)
         if head is None or not self.concerns(name, rows):
             return None
@@ -135,19 +135,19 @@ class Difference:
             return misfit, None
         for columns in rows.collections[name].scan() if name in rows.collections else ():
             check()
-            for place, key, value in zip(*columns, strict=True):
+            for sort_key, key, value in zip(*columns, strict=True):
                 if misfit := self.find(name, head, (key, value), header_of):
-                    return misfit, place
+                    return misfit, sort_key
         return None
 
     def _find(
-        self, stored: Any, path: str, place_in: Callable[[Schema], Field | None]
+        self, stored: Any, path: str, field_in: Callable[[Schema], Field | None]
     ) -> Misfit | None:
         narrow, wide = self._narrow, self._wide
-        found = narrow.misfits(stored, _type_of(place_in(narrow.schema)), path)
+        found = narrow.misfits(stored, _type_of(field_in(narrow.schema)), path)
         if wide is None or not found:
             return next((each for each in found.values() if not each.is_promotion), None)
-        known = wide.misfits(stored, _type_of(place_in(wide.schema)), path)
+        known = wide.misfits(stored, _type_of(field_in(wide.schema)), path)
         for position, misfit in reversed(found.items()):
             if position not in known or known[position].is_promotion > misfit.is_promotion:
                 return misfit
@@ -207,11 +207,11 @@ def _tokens(cell: Cell) -> list[Any]:
     return unpack(cell) if cell else [..., None]
 
 
-def _type_of(place: Field | None) -> Type:
+def _type_of(field: Field | None) -> Type:
     """An index has what its source has, and the definition in force need not be that of the code."""
-    if place is None or (isinstance(place, Attribute) and place.index is not None):
+    if field is None or (isinstance(field, Attribute) and field.index is not None):
         return (ANY,)
-    return place.type
+    return field.type
 
 
 def _holding(container: Header, key: Any, value: Any) -> Stored:

@@ -1,6 +1,6 @@
 """Finds the parts of a stored value that a schema does not allow.
 
-A part must have a type that its place allows. Wherever it is, its class must also be in the schema, with
+A part must have a type that its position allows. Wherever it is, its class must also be in the schema, with
 each field or member that it has.
 """
 
@@ -70,8 +70,8 @@ class Misfit(NamedTuple):
 
 #: By their positions in one parsed value, which are the same for every schema.
 Misfits = dict[Hashable, Misfit]
-#: The position of a part, the part, the type of its place, and the path of that place.
-Placed = tuple[Hashable, Any, Type, str]
+#: The position of a part, the part, the type of its position, and the path of that position.
+Pending = tuple[Hashable, Any, Type, str]
 
 
 class Inspector:
@@ -101,11 +101,11 @@ class Inspector:
         return self._former_tags.get(tag, tag)
 
     def misfits(self, value: Any, of: Type, path: str) -> Misfits:
-        """Return the misfits in a value whose place has a type. `...` fits everywhere."""
+        """Return the misfits in a value whose position has a type. `...` fits everywhere."""
         return self._walk([(None, value, of, path)], {}, {})
 
     def _walk(
-        self, pending: list[Placed], found: Misfits, tried: dict[Hashable, Misfits]
+        self, pending: list[Pending], found: Misfits, tried: dict[Hashable, Misfits]
     ) -> Misfits:
         """Values may be deep or cyclic. It recurses only to choose among alike alternatives of a union."""
         seen: set[Hashable] = set()
@@ -180,7 +180,9 @@ class Inspector:
         names = {cls.scalar, *cls.bases, *_PROMOTIONS.get(kind or cls.scalar, ())}
         return any((it.name if isinstance(it, Container | Reference) else it) in names for it in of)
 
-    def _parts(self, value: Stored, of: Alternative, path: str, found: Misfits) -> Iterator[Placed]:
+    def _parts(
+        self, value: Stored, of: Alternative, path: str, found: Misfits
+    ) -> Iterator[Pending]:
         """Yield the parts of a value, and add what its class lacks to `found`."""
         kind, tag = self._class_of(value)
         arguments = of.arguments if isinstance(of, Reference) else ()
@@ -197,20 +199,22 @@ class Inspector:
             # An `IntFlag`, or an enum with `_missing_`, also has instances that are no members.
             found[value] = Misfit(self._label(tag, "".join(value.header.names)), is_promotion=True)
 
-    def _items(self, value: Stored, of: Alternative, path: str, found: Misfits) -> Iterator[Placed]:
+    def _items(
+        self, value: Stored, of: Alternative, path: str, found: Misfits
+    ) -> Iterator[Pending]:
         kind, parts = value.header.name, value.parts
         if kind in ("deque", "defaultdict"):
             *parts, option = parts
             if isinstance(option, Stored) and (lacking := self.lacking_factory(option.header)):
                 found[option] = Misfit(lacking)
-        places: list[tuple[Type, str]] = [(_ANYTHING, path)]
+        positions: list[tuple[Type, str]] = [(_ANYTHING, path)]
         if isinstance(of, Container):
-            places = [
+            positions = [
                 (it, path + step) for it, step in zip(of.arguments, steps_of(of), strict=True)
             ]
         if kind in MAPPINGS:
-            places = [places[0]] * (len(parts) // 2) + [places[-1]] * (len(parts) // 2)
-        for at, (part, (declared, where)) in enumerate(zip(parts, cycle(places))):
+            positions = [positions[0]] * (len(parts) // 2) + [positions[-1]] * (len(parts) // 2)
+        for at, (part, (declared, where)) in enumerate(zip(parts, cycle(positions))):
             yield (value, at), part, declared, where
 
     def lacking_factory(self, header: Header) -> str:
@@ -222,7 +226,7 @@ class Inspector:
         name = header.name[1:]
         return "" if name in self.schema.attributes else f"the factory of {name}"
 
-    def _keys(self, value: Stored, of: Reference, found: Misfits) -> Iterator[Placed]:
+    def _keys(self, value: Stored, of: Reference, found: Misfits) -> Iterator[Pending]:
         """Do `_parts` for a `TypedDict`."""
         fields, label = self._class(of.name).fields, self._label(of.name)
         given = dict(value.items())
@@ -237,7 +241,7 @@ class Inspector:
 
     def _fields(
         self, value: Stored, tag: str, arguments: tuple[Type, ...], found: Misfits
-    ) -> Iterator[Placed]:
+    ) -> Iterator[Pending]:
         cls, header = self.schema.classes[tag], value.header
         for name in header.fields:
             if name not in cls.fields:

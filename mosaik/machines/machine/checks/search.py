@@ -18,7 +18,7 @@ class MisfitSearch:
     Args:
         machine: The name of the machine's class.
         applied: Returns the applied rows.
-        name_row: Names a row, given the rows, the attribute's name and label, and the row's place.
+        name_row: Names a row, given the rows, the attribute's name and label, and the row's sort key.
         judge_calls: If given, yields a refusal or "" for each call that a timer or task holds.
     """
 
@@ -36,7 +36,7 @@ class MisfitSearch:
         self._applied: Final = applied
         self._name_row: Final = name_row
         self._difference: Final = Difference(schema.stored, schema.code, schema.history.former_tags)
-        #: The last fork in which all rows fit, and the attribute and place of the last misfit.
+        #: The last fork in which all rows fit, and the attribute and sort key of the last misfit.
         self._fitting = Rows()
         self._suspect: tuple[str, Any] | None = None
         self.found: FoundMisfit | None = None
@@ -45,14 +45,14 @@ class MisfitSearch:
         return self._search(self._applied().fork())
 
     def _search(self, rows: Rows) -> Iterator[None]:
-        for name, place, row in self._candidates(rows):
+        for name, sort_key, row in self._candidates(rows):
             yield
             if text := self._judge(rows, name, row):
                 where = f"{self._machine}.{self._schema.stored.attributes[name].label or name}"
-                named = self._name_row(rows, name, where, place)
+                named = self._name_row(rows, name, where, sort_key)
                 advice = "which this code does not allow. Change such rows with a command first"
                 self.found = FoundMisfit(f"{named} holds {text}, {advice}", f"{where} holds {text}")
-                self._fitting, self._suspect = Rows(), (name, place)
+                self._fitting, self._suspect = Rows(), (name, sort_key)
                 return
         self.found, self._fitting, self._suspect = None, rows, None
         for refusal in self._judge_calls(rows) if self._judge_calls else ():
@@ -68,13 +68,13 @@ class MisfitSearch:
         return misfit.text if misfit else ""
 
     def _candidates(self, rows: Rows) -> Iterator[tuple[str, Any, Row | None]]:
-        """Yield the name, place and cells of each head and row that may not fit, the last misfit first."""
+        """Yield the name, sort key and cells of each head and row that may not fit, the last misfit first."""
         if self._suspect is not None:
-            name, place = self._suspect
+            name, sort_key = self._suspect
             collection = rows.collections.get(name)
-            # The attribute may have become another kind of container, whose places do not compare.
-            if collection and collection.count and type(collection.end(0)) is type(place):
-                yield from [(name, place, row)] if (row := collection.get(place)) else []
+            # The attribute may have become another kind of container, whose sort keys do not compare.
+            if collection and collection.count and type(collection.end(0)) is type(sort_key):
+                yield from [(name, sort_key, row)] if (row := collection.get(sort_key)) else []
         for name, attribute in self._schema.stored.attributes.items():
             if attribute.index is not None or name not in rows.heads:
                 continue
@@ -86,5 +86,5 @@ class MisfitSearch:
             unchecked = collection.after(None)
             if self._fitting.heads.get(name) == rows.heads[name]:
                 unchecked = collection.changed_since(self._fitting.collections[name])
-            for place, key, cell in unchecked:
-                yield name, place, (key, cell)
+            for sort_key, key, cell in unchecked:
+                yield name, sort_key, (key, cell)

@@ -20,7 +20,7 @@ class Defaults(NamedTuple):
     Attributes:
         fields: By class and name.
         unfit: The keys of those that this code's type does not allow. One has a value if that can be read.
-        contradicted: For each pending default that this code's type does not allow, by its key: its mark,
+        contradicted: For each pending default that this code's type does not allow, by its key: its flag,
             and the refusal that applies once that is set. See `pending_defaults`.
     """
 
@@ -29,9 +29,9 @@ class Defaults(NamedTuple):
     unfit: Set[object] = frozenset()
     contradicted: Mapping[object, tuple[str, SchemaChange]] = MappingProxyType({})
 
-    def refusals(self, marks: Container[str]) -> dict[object, SchemaChange]:
-        """Return the refusal of each contradicted default that has one of these marks."""
-        return {key: refusal for key, (mark, refusal) in self.contradicted.items() if mark in marks}
+    def refusals(self, flags: Container[str]) -> dict[object, SchemaChange]:
+        """Return the refusal of each contradicted default that has one of these flags."""
+        return {key: refusal for key, (flag, refusal) in self.contradicted.items() if flag in flags}
 
     def without_unfit(self) -> "Defaults":
         """Return the defaults for commands and queries. Only a migration may see a wider value."""

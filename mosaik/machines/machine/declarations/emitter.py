@@ -1,6 +1,6 @@
-"""The events of a `Machine`, and their place in its snapshots.
+"""The events of a `Machine`, and their chunks in its snapshots.
 
-Their chunks precede those of the rows, and start with a mark.
+Their chunks precede those of the rows, and start with `_PREFIX`.
 A machine that has emitted nothing writes none.
 """
 
@@ -12,13 +12,13 @@ from mosaik.state_machine.protocol.events import EventHistory
 
 #: The most bytes of events that a machine keeps. Each event names its classes and their fields.
 MAX_HISTORY_BYTES: Final = 16 << 20
-_MARK: Final = b"\0events"
+_PREFIX: Final = b"\0events"
 
 
 def snapshot_events(history: EventHistory) -> Iterator[bytes]:
     """Copy the history now, and return an iterator over its chunks."""
     chunks = history.snapshot() if history.revision else ()
-    return (_MARK + chunk for chunk in chunks)
+    return (_PREFIX + chunk for chunk in chunks)
 
 
 def restore_events(history: EventHistory, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -27,6 +27,6 @@ def restore_events(history: EventHistory, chunks: Iterable[bytes]) -> Iterator[b
     first = next(remaining, None)
     remaining = remaining if first is None else chain([first], remaining)
     history.clear()
-    if first is not None and first.startswith(_MARK):
-        history.restore(chunk.removeprefix(_MARK) for chunk in remaining)
+    if first is not None and first.startswith(_PREFIX):
+        history.restore(chunk.removeprefix(_PREFIX) for chunk in remaining)
     return remaining

@@ -10,7 +10,7 @@ import msgspec
 
 from mosaik.encoding.records import fields_of, is_attrs_class, stored_member_name
 from mosaik.schema.model import Equality
-from mosaik.state_machine.values.keys import place_of
+from mosaik.state_machine.values.keys import sort_key_of
 
 
 def equality_of(cls: Any) -> Equality:
@@ -50,5 +50,5 @@ def compares_as(name: str, member: Enum) -> str:
     """Return the `Member.compares_as` of a member, under one of its names, whose value is not saved."""
     if isinstance(member, tuple | UUID):
         with suppress(TypeError):
-            return f"the bytes {place_of(member).hex()}"
+            return f"the bytes {sort_key_of(member).hex()}"
     return "" if name == member.name else stored_member_name(member)

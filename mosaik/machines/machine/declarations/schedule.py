@@ -11,7 +11,7 @@ A command's own changes are staged, and take effect only if it returns. A timer'
 case, so a command that is rejected does not fire again.
 
 If the command *fails*, the effects also set the timer again, with a delay that doubles up to a limit. It thus
-moves behind every timer that is due. A row of another collection, at the timer's new place, counts the
+moves behind every timer that is due. A row of another collection, at the timer's new sort key, counts the
 failures, and is removed with the timer.
 
 A timer may drive a sweep, whose row is likewise removed with it; see `sweeps`.
@@ -138,13 +138,13 @@ def _size(timer: Timer | None) -> int:
     return 0 if timer is None else _OVERHEAD + len(timer.key.encode()) + len(timer.command)
 
 
-def place_of(timer: Timer) -> bytes:
-    """Return the place of a timer's row."""
+def sort_key_of(timer: Timer) -> bytes:
+    """Return the sort key of a timer's row."""
     return timer.due_ms.to_bytes(8) + timer.key.encode()
 
 
-def _timer(place: bytes, key: Any, command: Any) -> Timer:
-    return Timer(int.from_bytes(place[:8]), key, command)
+def _timer(sort_key: bytes, key: Any, command: Any) -> Timer:
+    return Timer(int.from_bytes(sort_key[:8]), key, command)
 
 
 def timers_in(rows: Rows) -> Iterator[Timer]:
@@ -168,28 +168,28 @@ def first_timer(rows: Rows) -> Timer | None:
 def find_timer(rows: Rows, key: str) -> Timer | None:
     """Return the timer with a key."""
     timers = rows.collections.get(TIMERS)
-    if timers is None or (place := timers.find(key)) is None:
+    if timers is None or (sort_key := timers.find(key)) is None:
         return None
-    row = timers.get(place)
+    row = timers.get(sort_key)
     assert row is not None
-    return _timer(place, *row)
+    return _timer(sort_key, *row)
 
 
 def failures_of(rows: Rows, timer: Timer) -> TimerFailures:
     """Return the failures of a timer that is set."""
     failures = rows.collections.get(_FAILURES)
-    row: Any = None if failures is None else failures.get(place_of(timer))
+    row: Any = None if failures is None else failures.get(sort_key_of(timer))
     return TimerFailures(*row or ())
 
 
 def failed_timers_in(rows: Rows) -> Iterator[Timer]:
     """Yield the timers whose last attempt has failed, in firing order."""
     if (failures := rows.collections.get(_FAILURES)) is not None:
-        for places, _, _ in failures.scan():
-            for place in places:
-                row = rows.collections[TIMERS].get(place)
+        for sort_keys, _, _ in failures.scan():
+            for sort_key in sort_keys:
+                row = rows.collections[TIMERS].get(sort_key)
                 assert row is not None
-                yield _timer(place, *row)
+                yield _timer(sort_key, *row)
 
 
 def retry_changes(
@@ -206,7 +206,7 @@ def retry_changes(
     if _FAILURES not in rows.heads:
         changes.append((DEFINE, _FAILURES, SORTED, None))
     error = failures.error[:_MAX_ERROR_NAME]
-    changes.append((PUT, _FAILURES, place_of(retry), error, failures.attempts))
+    changes.append((PUT, _FAILURES, sort_key_of(retry), error, failures.attempts))
     return changes
 
 
@@ -316,11 +316,11 @@ class TimerChanges:
         changes: list[Change] = []
         for key, timer in self._staged.items():
             if (old := find_timer(self._rows, key)) is not None:
-                changes.append((DELETE, TIMERS, place_of(old)))
+                changes.append((DELETE, TIMERS, sort_key_of(old)))
                 if failures_of(self._rows, old).attempts:
-                    changes.append((DELETE, _FAILURES, place_of(old)))
+                    changes.append((DELETE, _FAILURES, sort_key_of(old)))
             if timer is not None:
-                changes.append((PUT, TIMERS, place_of(timer), timer.key, timer.command))
+                changes.append((PUT, TIMERS, sort_key_of(timer), timer.key, timer.command))
         if changes and TIMERS not in self._rows.heads:
             changes.insert(0, (DEFINE, TIMERS, INDEXED, None))
         if self._bytes != self._rows.value(_TIMER_BYTES, 0):

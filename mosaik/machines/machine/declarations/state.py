@@ -31,7 +31,7 @@ from mosaik.schema.model import class_tag
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.key_type import KeyType
-from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.keys import has_sort_keys
 from mosaik.state_machine.values.read_only import has_mutable_record, read_only_copy
 from mosaik.state_machine.values.sets import stable_set_type
 from mosaik.state_machine.values.stream import Writer
@@ -114,7 +114,7 @@ class Attribute:
         return value if cls is None or type(value) is cls else cls(value)
 
     @property
-    def has_keys_without_places(self) -> bool:
+    def has_unsortable_keys(self) -> bool:
         """Whether it may be a dict or set that is one row because of the type of its keys."""
         members = map(bare_type, union_members(bare_type(self.of)))
         classes = ((class_in(it), it) for it in members if get_args(it))
@@ -135,7 +135,7 @@ def _class_with_rows(of: Any) -> Any:
     cls, arguments = class_in(of), get_args(bare_type(of))
     if cls in (Table, deque):
         return cls
-    if not (isinstance(cls, type) and arguments and has_places(arguments[0])):
+    if not (isinstance(cls, type) and arguments and has_sort_keys(arguments[0])):
         return None
     if issubclass(cls, Mapping):
         return None if hasattr(class_in(of), "__total__") else dict
@@ -146,7 +146,7 @@ def _key_type(of: Any) -> KeyType | None:
     """Return the type of the keys of the tables that an attribute's type allows, if it has one."""
     tables = [it for it in map(bare_type, union_members(bare_type(of))) if class_in(it) is Table]
     keys = [(get_args(each) or (Any,))[0] for each in tables]
-    return KeyType(keys) if keys and all(has_places(it, in_table=True) for it in keys) else None
+    return KeyType(keys) if keys and all(has_sort_keys(it, in_table=True) for it in keys) else None
 
 
 class DeclaredState:

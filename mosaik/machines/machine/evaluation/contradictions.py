@@ -5,7 +5,7 @@ from typing import Any
 
 from mosaik.encoding.annotations import union_members
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_MARK
+from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_FLAG
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.defaults import unfit_defaults
@@ -31,9 +31,9 @@ def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[An
 
 
 def contradicted_defaults(
-    definition: Definition, spec: MachineSpec, marks: Container[str]
+    definition: Definition, spec: MachineSpec, flags: Container[str]
 ) -> list[SchemaChange]:
-    """Refuse each type that does not allow a pending default with one of these marks."""
+    """Refuse each type that does not allow a pending default with one of these flags."""
     defaults = read_defaults(definition.state, definition.row_schema(spec))
-    arguments = contradicted_arguments(definition, spec) if ARGUMENTS_MARK in marks else {}
-    return [*defaults.refusals(marks).values(), *arguments.values()]
+    arguments = contradicted_arguments(definition, spec) if ARGUMENTS_FLAG in flags else {}
+    return [*defaults.refusals(flags).values(), *arguments.values()]

@@ -56,7 +56,7 @@ from mosaik.schema.model import (
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.keys import has_sort_keys
 from mosaik.state_machine.values.shapes import Names, shape_of
 from mosaik.state_machine.values.table import Table
 from mosaik.state_machine.values.unknown import Unknown
@@ -92,7 +92,7 @@ class Converter:
         return self._cell(name, cell, self._argument(name, -1), access)
 
     def row_key(self, name: str, cell: Cell, access: Access, *, is_indexed: bool) -> Cell:
-        """Convert the key of a row. It keeps its identity and its place, because it stays equal."""
+        """Convert the key of a row. It keeps its identity and its sort key, because it stays equal."""
         if not is_indexed:
             return self._cell(name, cell, self._argument(name, 0), access)
         exact = split_key(cell)[1] if type(cell) is bytes else cell
@@ -143,7 +143,7 @@ class PendingConversion:
             state.attributes[name].label
             for name in self.tables
             if schema.stored.attributes[name].options == Options("dict")
-            if all(map(has_places, get_args(bare_type(state.attributes[name].of))[:1]))
+            if all(map(has_sort_keys, get_args(bare_type(state.attributes[name].of))[:1]))
         }
         self.to_code: Final = Converter(schema.code, schema.tags)
         self._to_stored = Converter(schema.stored, schema.tags)
@@ -243,7 +243,7 @@ class _Walk:
         if kind not in MAPPINGS or ANY in of or _containers(of, kind) or self._typed_dicts(of):
             return value
         if kind in DICT_KINDS and any(map(is_table, of)):
-            with suppress(TypeError):  # A table has no place for some keys.
+            with suppress(TypeError):  # A table has no sort key for some keys.
                 if len(table := Table(value)) == len(value):
                     return table
         return dict(value.items()) if kind == "Table" and any(map(is_dict, of)) else value

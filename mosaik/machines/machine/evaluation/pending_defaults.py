@@ -6,11 +6,11 @@ During a rollout, a command stores ``Order(currency="EUR")`` by leaving the new 
 recorded default. That default must then outlive a rollback. But a release that was rolled back before it ran
 such a command should leave nothing behind.
 
-So the effects of the first such command also define a row, the *mark* of that default. A mark may be set
-without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
+So the effects of the first such command also define a row, the *usage flag* of that default. A flag may be
+set without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
 
-Code whose type does not allow a marked default is refused at its start. If it is running already, it must not
-stop, because a majority may have it. It then leaves the default in the spec, fails the calls that use an
+Code whose type does not allow a flagged default is refused at its start. If it is running already, it must
+not stop, because a majority may have it. It then leaves the default in the spec, fails the calls that use an
 attribute or have an argument that may depend on it, and puts no schema in force.
 """
 
@@ -24,70 +24,72 @@ from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.schema.model import ANY, Class, ClassKind, tag_of
 
 _PREFIX: Final = "@default "
-#: The mark of all arguments, which timers and tasks leave out in the same way.
-ARGUMENTS_MARK: Final = _PREFIX + "arguments"
+#: The flag of all arguments, which timers and tasks leave out in the same way.
+ARGUMENTS_FLAG: Final = _PREFIX + "arguments"
 
 
-def attribute_mark(name: str) -> str:
-    """Return the name of the mark for an attribute's default."""
+def attribute_flag(name: str) -> str:
+    """Return the name of the flag for an attribute's default."""
     return f"{_PREFIX}attribute {name}"
 
 
-def field_mark(name: str) -> str:
-    """Return the name of the mark for the defaults of the fields with a stored name."""
+def field_flag(name: str) -> str:
+    """Return the name of the flag for the defaults of the fields with a stored name."""
     return f"{_PREFIX}field {name}"
 
 
-def marks_in(rows: Rows) -> frozenset[str]:
-    """Return the marks that are set."""
+def usage_flags_in(rows: Rows) -> frozenset[str]:
+    """Return the flags that are set."""
     return frozenset(name for name in rows.heads if name.startswith(_PREFIX))
 
 
-def marks_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
-    """Return the marks that a command sets if it uses an attribute."""
+def usage_flags_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
+    """Return the flags that a command sets if it uses an attribute."""
     pending = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
-    marks: dict[str, set[str]] = {}
+    flags: dict[str, set[str]] = {}
     for name, attribute in schema.code.attributes.items():
         found = schema.code.reachable([attribute.type] if pending else [])
         tags = set(map(tag_of, found))
-        marks[name] = {
-            field_mark(each.field.stored_name)
+        flags[name] = {
+            field_flag(each.field.stored_name)
             for each in pending
             if ANY in found or not tags.isdisjoint((each.tag, *schema.code.classes[each.tag].bases))
         }
         if name not in schema.stored.attributes and not attribute.retired:
-            marks[name].add(attribute_mark(name))
-    return {name: each for name, each in marks.items() if each}
+            flags[name].add(attribute_flag(name))
+    return {name: each for name, each in flags.items() if each}
 
 
 def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
-    """Return the defaults that are in force or have a mark. The next spec carries no other over."""
+    """Return the defaults that are in force or have a flag. The next spec carries no other over."""
     unused = {
         each.key
         for each in schema.fields()
-        if not each.is_in_force and field_mark(each.field.stored_name) not in rows.heads
+        if not each.is_in_force and field_flag(each.field.stored_name) not in rows.heads
     }
     attributes = {
         name: default
         for name, default in defaults.attributes.items()
-        if name in schema.stored.attributes or attribute_mark(name) in rows.heads
+        if name in schema.stored.attributes or attribute_flag(name) in rows.heads
     }
     fields = {key: default for key, default in defaults.fields.items() if key not in unused}
     return defaults._replace(attributes=attributes, fields=fields)
 
 
-def set_marks(rows: Rows, marks: Iterable[str]) -> list[Change]:
-    """Return the changes that set those marks which the rows lack."""
-    return [(DEFINE, mark, VALUE, None) for mark in sorted({*marks} - rows.heads.keys())]
+def set_usage_flags(rows: Rows, flags: Iterable[str]) -> list[Change]:
+    """Return the changes that set those flags which the rows lack."""
+    return [(DEFINE, flag, VALUE, None) for flag in sorted({*flags} - rows.heads.keys())]
 
 
-def clear_marks(rows: Rows, schema: RowSchema, *, has_pending_arguments: bool) -> list[Change]:
-    """Return the changes that remove each mark whose default is in force, or gone, under a schema."""
+def clear_usage_flags(
+    rows: Rows, schema: RowSchema, *, has_pending_arguments: bool
+) -> list[Change]:
+    """Return the changes that remove each flag whose default is in force, or gone, under a schema."""
     defaults, stored = schema.defaults, schema.stored
-    needed = set(map(attribute_mark, defaults.attributes.keys() - stored.attributes.keys()))
+    needed = set(map(attribute_flag, defaults.attributes.keys() - stored.attributes.keys()))
     for tag, fields in defaults.fields.items():
         cls = schema.in_force.classes.get(tag, Class(ClassKind.RECORD))
-        needed.update(map(field_mark, fields.keys() - {*cls.fields, *cls.private}))
+        needed.update(map(field_flag, fields.keys() - {*cls.fields, *cls.private}))
     if has_pending_arguments:
-        needed.add(ARGUMENTS_MARK)
-    return [(DROP, mark) for mark in sorted(marks_in(rows) - needed)]
+        needed.add(ARGUMENTS_FLAG)
+    return [(DROP, flag) for flag in sorted(usage_flags_in(rows) - needed)]

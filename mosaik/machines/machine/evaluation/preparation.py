@@ -31,7 +31,7 @@ from mosaik.machines.machine.evaluation.effects import (
 )
 from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
 from mosaik.machines.machine.evaluation.pending_defaults import (
-    clear_marks,
+    clear_usage_flags,
     drop_unused,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
@@ -134,7 +134,7 @@ class Preparation:
             self._add(self._final_transaction().kept_defaults())
         if spec != old:
             is_pending = has_pending_arguments(spec)
-            self._add(clear_marks(rows, self._schema, has_pending_arguments=is_pending))
+            self._add(clear_usage_flags(rows, self._schema, has_pending_arguments=is_pending))
         self._add(planning.start_sweeps(rows, deletions, self._hooks.context.time_ms))
         self._build_indexes(outdated)
         return self._effects

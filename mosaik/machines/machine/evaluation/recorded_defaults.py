@@ -24,7 +24,7 @@ from mosaik.machines.machine.evaluation.effects import (
     decode_effects,
     encode_effects,
 )
-from mosaik.machines.machine.evaluation.pending_defaults import attribute_mark, field_mark
+from mosaik.machines.machine.evaluation.pending_defaults import attribute_flag, field_flag
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE, Transaction
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.rows.store import Rows
@@ -108,7 +108,7 @@ class _DefaultsReader:
                 misfit = None
             else:
                 label = self._schema.code.label(each.tag, name)
-                self._contradicted[key] = field_mark(name), _contradiction(label, name)
+                self._contradicted[key] = field_flag(name), _contradiction(label, name)
         if each.is_in_force or not (misfit or self._is_gone(each.field.retired)):
             with suppress(CodecError):
                 self._fields[key] = Reader(self._classes).read(iter(unpack(encoded)))
@@ -142,7 +142,7 @@ class _DefaultsReader:
                 else:
                     differs = default != attribute.default
         if is_pending and differs:
-            self._contradicted[name] = attribute_mark(name), _contradiction(attribute.where, name)
+            self._contradicted[name] = attribute_flag(name), _contradiction(attribute.where, name)
         if is_in_force and (misfit or name not in self._attributes):
             self._unfit.add(name)
 

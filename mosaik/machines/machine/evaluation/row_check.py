@@ -28,7 +28,7 @@ from mosaik.machines.machine.evaluation.stale_rows import (
 )
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
-from mosaik.machines.machine.indexes.entries import duplicate_error, entry_of, place_in
+from mosaik.machines.machine.indexes.entries import duplicate_error, entry_of, sort_key_in
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import DROP, Rows
 from mosaik.machines.machine.sweeps.store import needs_slices
@@ -110,9 +110,9 @@ class RowCheck:
                 yield
                 self.done += 1
                 if entry := entry_of(index, source.key(key), access.decode(cell, name, False)):
-                    if (place := place_in(index, entry)) in holders:
-                        raise duplicate_error(index, holders[place], entry)
-                    holders[place] = entry[1]
+                    if (sort_key := sort_key_in(index, entry)) in holders:
+                        raise duplicate_error(index, holders[sort_key], entry)
+                    holders[sort_key] = entry[1]
 
     def _check_fork(self, rows: Rows, names: list[str], stale: StaleHeaders) -> Iterator[None]:
         old, new = self.specs
@@ -184,7 +184,7 @@ class RowCheck:
         return is_narrower or has_stale_keys or stale.may_be_urgent
 
     def _can_stay(
-        self, access: Access, stale: StaleHeaders, name: str, place: Any, key: Cell, cell: Cell
+        self, access: Access, stale: StaleHeaders, name: str, sort_key: Any, key: Cell, cell: Cell
     ) -> bool:
         """Return False if a row must be rewritten with the spec. Raise if it does not fit."""
         where, head = self._workspace.attributes[name].where, access.rows.heads[name]
@@ -192,8 +192,8 @@ class RowCheck:
             try:
                 cell = access.encode(access.decode(cell, where, shared=False), where)
             except CodecError as error:
-                row = describe_row(access, name, where, place)
+                row = describe_row(access, name, where, sort_key)
                 raise misfit_error(row, "holds a value or an earlier default") from error
         if misfit := self._difference.find(name, head, (key, cell), access.header):
-            raise misfit_error(describe_row(access, name, where, place), f"holds {misfit.text}")
+            raise misfit_error(describe_row(access, name, where, sort_key), f"holds {misfit.text}")
         return not is_urgent

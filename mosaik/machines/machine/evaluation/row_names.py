@@ -9,14 +9,14 @@ from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import preview
 
 
-def describe_row(access: Access, name: str, where: str, place: Any) -> str:
-    """Return a text such as "Shop.orders['a']". The place None stands for the whole attribute."""
-    if place is None:
+def describe_row(access: Access, name: str, where: str, sort_key: Any) -> str:
+    """Return a text such as "Shop.orders['a']". The sort key None stands for the whole attribute."""
+    if sort_key is None:
         return where
     collection = access.rows.collections[name]
-    key: Any = (collection.get(place) or (None,))[0]
-    if type(place) is int and not collection.is_indexed:
-        return f"{where}[{place - collection.end(0)}]"
+    key: Any = (collection.get(sort_key) or (None,))[0]
+    if type(sort_key) is int and not collection.is_indexed:
+        return f"{where}[{sort_key - collection.end(0)}]"
     exact = split_key(key)[1] if collection.is_indexed and type(key) is bytes else key
     try:
         return f"{where}[{preview(access.decode(exact, name, False))}]"

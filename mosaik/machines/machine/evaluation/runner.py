@@ -75,8 +75,8 @@ from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.pending_defaults import (
-    ARGUMENTS_MARK,
-    set_marks,
+    ARGUMENTS_FLAG,
+    set_usage_flags,
 )
 from mosaik.machines.machine.evaluation.preparation import (
     MIGRATED,
@@ -118,7 +118,7 @@ from mosaik.state_machine.values.read_only import read_only_copy
 from mosaik.state_machine.values.table import Bounds, Table, set_key_type
 
 #: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
-SNAPSHOT_MARK: Final = b"\0rows1"
+SNAPSHOT_MAGIC: Final = b"\0rows1"
 _ENTRY_BYTES: Final = 16 << 20
 _MAX_FAILURE_BYTES: Final = 3900
 #: The room that a slice leaves in its entry for its timer and its cursor.
@@ -348,10 +348,10 @@ class Runner:
         names = sorted(name for name in self.rows.heads if not name.startswith("@"))
         return [(name, *self.rows.size_of(name)) for name in names]
 
-    def name_row(self, rows: Rows, name: str, where: str, place: Any) -> str:
+    def name_row(self, rows: Rows, name: str, where: str, sort_key: Any) -> str:
         """Do `describe_row` for a fork of the applied rows."""
         access = Access(rows, self._workspace.codec, _no_limit, is_query=False)
-        return describe_row(access, name, where, place)
+        return describe_row(access, name, where, sort_key)
 
     def _visible_rows(self) -> Rows:
         return self.rows_with(self._plain) if self._plain else self.rows
@@ -442,9 +442,8 @@ class Runner:
             if type(command) is TaskEntry:
                 command.revert(error, site)
                 fired = command.changes
-            effects = CommandEffects(
-                CommandStatus.FAILED, self.returned.logged.encode(site.mark(_failure(error))), fired
-            )
+            failure = self.returned.logged.encode(site.annotate(_failure(error)))
+            effects = CommandEffects(CommandStatus.FAILED, failure, fired)
             return Evaluated(effects, encode_effects(effects), error)
         finally:
             self._end(transaction)
@@ -476,7 +475,7 @@ class Runner:
             if part.is_passing(draft.rows, error):
                 return _succeeded(None, changes)
             failure = self.returned.logged.encode(
-                self.site_of(error, context).mark(_failure(error))
+                self.site_of(error, context).annotate(_failure(error))
             )
             effects = CommandEffects(CommandStatus.FAILED, failure, changes)
             return Evaluated(effects, encode_effects(effects), error)
@@ -506,7 +505,7 @@ class Runner:
             self.settings.require_unchanged()
             changes = transaction.changes() + part.changes
             if self._has_pending_arguments and (transaction.timers or transaction.tasks):
-                changes += set_marks(draft.rows, [ARGUMENTS_MARK])
+                changes += set_usage_flags(draft.rows, [ARGUMENTS_FLAG])
         finally:
             self._end(transaction)
         return CommandEffects(CommandStatus.SUCCEEDED, None, changes, transaction.events)
@@ -569,7 +568,7 @@ class Runner:
             result = self._encode_result(copy_value(result, check=check), check)
         changes = transaction.changes()
         if self._has_pending_arguments and (transaction.timers or transaction.tasks):
-            changes += set_marks(transaction.access.rows, [ARGUMENTS_MARK])
+            changes += set_usage_flags(transaction.access.rows, [ARGUMENTS_FLAG])
         return CommandEffects(CommandStatus.SUCCEEDED, result, changes, transaction.events)
 
     @contextmanager
@@ -774,7 +773,7 @@ class Runner:
                 "copy.deepcopy() of the machine"
             )
         rows = self._visible_rows().snapshot()
-        return chain([SNAPSHOT_MARK], snapshot_events(self.history), rows)
+        return chain([SNAPSHOT_MAGIC], snapshot_events(self.history), rows)
 
     def internal_chunks(self) -> list[bytes]:
         """Return a snapshot without the attributes. In a command, it has only that command's events."""
@@ -789,11 +788,11 @@ class Runner:
             for key, value in transaction.events:
                 history.append(key, value)
         rows.apply((DROP, name) for name in (*self.definition.state.attributes, HEADERS))
-        return [SNAPSHOT_MARK, *snapshot_events(history), *rows.snapshot()]
+        return [SNAPSHOT_MAGIC, *snapshot_events(history), *rows.snapshot()]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         remaining = iter(chunks)
-        if next(remaining, None) != SNAPSHOT_MARK:
+        if next(remaining, None) != SNAPSHOT_MAGIC:
             raise CodecError(
                 f"the snapshot does not hold the rows of {type(self._machine).__name__}; run the "
                 "release of mosaik that wrote it"

@@ -32,7 +32,7 @@ from mosaik.machines.machine.cells import (
 )
 from mosaik.machines.machine.declarations.schedule import TimerChanges
 from mosaik.machines.machine.declarations.state import Attribute
-from mosaik.machines.machine.evaluation.pending_defaults import set_marks
+from mosaik.machines.machine.evaluation.pending_defaults import set_usage_flags
 from mosaik.machines.machine.evaluation.workspace import (
     LARGE_ROW,
     VIEWS,
@@ -205,8 +205,8 @@ class Transaction:
 
     def _require_no_used_default(self, name: str) -> None:
         """This code would take what the rows leave out for its own default, and leave that out too."""
-        for mark, refusal in self._workspace.contradicted[name].items():
-            if mark in self.access.rows.heads:
+        for flag, refusal in self._workspace.contradicted[name].items():
+            if flag in self.access.rows.heads:
                 self.access.failure = CodecError(describe_refusals([refusal]))
                 raise self.access.failure
 
@@ -301,8 +301,8 @@ class Transaction:
             if (conversion := self._workspace.conversion) is not None:
                 changes = [*conversion.as_stored(changes, access)]
             guard.require_storable(changes, access)
-            marks = (self._workspace.marks.get(name, ()) for name in self._values)
-            changes += set_marks(access.rows, chain.from_iterable(marks))
+            flags = (self._workspace.flags.get(name, ()) for name in self._values)
+            changes += set_usage_flags(access.rows, chain.from_iterable(flags))
         if changes and len(access.headers) > self._interned:
             changes += intern_headers(access.rows, access.headers)
         if self.timers is not None:

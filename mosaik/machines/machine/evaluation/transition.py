@@ -122,7 +122,7 @@ class Transition:
         cells: Iterable[tuple[Change, Row | None]] = [((DEFINE, name, kind, cell), None)]
         if kind != VALUE:
             rows = self._rows.collections[name].after(None)
-            cells = (((PUT, name, place, key, it), (key, it)) for place, key, it in rows)
+            cells = (((PUT, name, sort_key, key, it), (key, it)) for sort_key, key, it in rows)
         for change, row in cells:
             self._check()
             if readable.find(name, head, row, access.header) is None:
@@ -131,7 +131,7 @@ class Transition:
                         yield converted
 
     def _sort(self, name: str) -> None:
-        """Give a dict the rows of a table, if each key has a place of its own there."""
+        """Give a dict the rows of a table, if each key has a sort key of its own there."""
         if self._rows.heads[name][0] == SORTED:
             return
         with closing(Transaction(self._workspace, self._access())) as transaction:
@@ -144,15 +144,15 @@ class Transition:
             if len(transaction.get(name)) < len(mapping):
                 return
             changes = transaction.changes()
-        # An unfinished index knows its records by their places, so it is built again.
+        # An unfinished index knows its records by their sort keys, so it is built again.
         indexes = self._workspace.indexes.items()
         others = {each: it for each, it in indexes if it.definition.source != name}
         self._add(changes + end_index_sweeps(self._rows, others))
 
     def _join(self, name: str, readable: Difference) -> None:
-        """Store a dict or set as one row if it may now have keys that have no place."""
+        """Store a dict or set as one row if it may now have keys that have no sort key."""
         attribute = self._state.attributes[name]
-        if not attribute.has_keys_without_places:
+        if not attribute.has_unsortable_keys:
             return
         if readable.find_in_rows(name, self._rows, self._check) is None:
             with closing(Transaction(self._workspace, self._access())) as transaction:
@@ -231,11 +231,11 @@ class Transition:
         def is_stale(cell: Cell) -> bool:
             return names_any(cell, stale)
 
-        def rewritten(cell: Cell, place: Any) -> Cell:
+        def rewritten(cell: Cell, sort_key: Any) -> Cell:
             try:
                 return access.encode(access.decode(cell, where, shared=False), where)
             except CodecError as error:
-                raise self._misfit(name, place, "holds a value or an earlier default") from error
+                raise self._misfit(name, sort_key, "holds a value or an earlier default") from error
 
         if kind == VALUE:
             yield from [(DEFINE, name, VALUE, rewritten(head, None))] if is_stale(head) else []
@@ -243,24 +243,24 @@ class Transition:
         collection = self._rows.collections[name]
         for columns in collection.scan():
             self._check()
-            for place, key, cell in zip(*columns, strict=True):
+            for sort_key, key, cell in zip(*columns, strict=True):
                 new_key: Cell = key
                 if is_stale(key) and collection.is_indexed:
                     identity, exact = split_key(key)
-                    new_key = join_key((identity, rewritten(exact, place)))
+                    new_key = join_key((identity, rewritten(exact, sort_key)))
                 elif is_stale(key):
-                    new_key = rewritten(key, place)
+                    new_key = rewritten(key, sort_key)
                 if new_key is not key or is_stale(cell):
-                    yield PUT, name, place, new_key, rewritten(cell, place)
+                    yield PUT, name, sort_key, new_key, rewritten(cell, sort_key)
 
     def _require_fit(self, name: str, difference: Difference) -> None:
         if (found := difference.find_in_rows(name, self._rows, self._check)) is not None:
-            misfit, place = found
-            raise self._misfit(name, place, f"holds {misfit.text}")
+            misfit, sort_key = found
+            raise self._misfit(name, sort_key, f"holds {misfit.text}")
 
-    def _misfit(self, name: str, place: Any, fault: str) -> RowDoesNotFit:
+    def _misfit(self, name: str, sort_key: Any, fault: str) -> RowDoesNotFit:
         where = self._state.attributes[name].where
-        return misfit_error(describe_row(self._access(), name, where, place), fault)
+        return misfit_error(describe_row(self._access(), name, where, sort_key), fault)
 
 
 def edited_containers(schema: RowSchema) -> set[str]:

@@ -13,7 +13,7 @@ from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
 from mosaik.machines.machine.evaluation.conversion import PendingConversion
 from mosaik.machines.machine.evaluation.guard import SchemaGuard, require_not_omitted, unreadable
-from mosaik.machines.machine.evaluation.pending_defaults import marks_by_attribute
+from mosaik.machines.machine.evaluation.pending_defaults import usage_flags_by_attribute
 from mosaik.machines.machine.indexes.recorded import undeclared_indexes
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import (
@@ -61,8 +61,8 @@ class Workspace:
         kept: The attributes that keep their rows even if they have their default.
         read_guard: Set with `checks_reads`, if the code differs from the schema. So is `write_guard`.
         conversion: Set with `checks_reads`, if the code has types to which stored values are converted.
-        marks: The result of `marks_by_attribute`.
-        contradicted: Set with `checks_reads`: the refusals of `Defaults.contradicted`, by attribute and mark.
+        flags: The result of `usage_flags_by_attribute`.
+        contradicted: Set with `checks_reads`: the refusals of `Defaults.contradicted`, by attribute and flag.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Workspace:
         self.key_types: Final = {
             label: it.lenient() if is_migrating else it for label, it in state.key_types.items()
         }
-        self.marks: Final = marks_by_attribute(schema) if schema and self.write_guard else {}
+        self.flags: Final = usage_flags_by_attribute(schema) if schema and self.write_guard else {}
         self.contradicted: Final = (
             _contradicted(schema, defaults) if schema and checks_reads else {}
         )
@@ -157,8 +157,8 @@ def _contradicted(schema: RowSchema, defaults: Defaults) -> dict[str, dict[str, 
     if not (refusals := dict(defaults.contradicted.values())):
         return {}
     return {
-        name: {mark: refusal for mark, refusal in refusals.items() if mark in marks}
-        for name, marks in marks_by_attribute(schema).items()
+        name: {flag: refusal for flag, refusal in refusals.items() if flag in flags}
+        for name, flags in usage_flags_by_attribute(schema).items()
     }
 
 

@@ -21,7 +21,7 @@ from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import ConfigError
 from mosaik.schema.model import Index
 from mosaik.state_machine.values.key_type import KeyType
-from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.keys import has_sort_keys
 from mosaik.state_machine.values.table import Table
 
 _FORM: Final = 'NAME: Annotated[Table[KEY, VALUE], IndexOf("SOURCE", "FIELD")]'
@@ -182,7 +182,7 @@ def entry_types(definition: Index, source: Any) -> tuple[KeyType | None, ...]:
 def _key_type(types: list[Any], *, takes_values: bool) -> KeyType | None:
     members = [bare_type(it) for each in types for it in union_members(bare_type(each))]
     classes = [validated_class(each) or each for each in members]
-    is_known = classes and all(has_places(each, in_table=True) for each in classes)
+    is_known = classes and all(has_sort_keys(each, in_table=True) for each in classes)
     return KeyType(classes, takes_values=takes_values) if is_known else None
 
 
@@ -224,7 +224,7 @@ def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
         _require_retired_with(own, where, fields[name].retired)
         for member in map(bare_type, union_members(bare_type(fields[name].annotation))):
             types.append(validated_class(member) or member)
-            if not has_places(types[-1], in_table=True):
+            if not has_sort_keys(types[-1], in_table=True):
                 raise ConfigError(
                     f"{own.where} is an index by {where}, whose type cannot be a key of a Table. Use "
                     "a field that is text, bytes, a number, a UUID, a date, a datetime or an enum"

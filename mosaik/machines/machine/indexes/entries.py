@@ -8,7 +8,7 @@ from mosaik.encoding.masking import MASK
 from mosaik.errors import DuplicateKey
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
 from mosaik.state_machine.protocol.calls import preview
-from mosaik.state_machine.values.keys import table_place_of
+from mosaik.state_machine.values.keys import table_sort_key_of
 from mosaik.state_machine.values.table import Table
 
 #: A key of the index, and the key of the record.
@@ -33,10 +33,10 @@ def entry_of(index: DeclaredIndex, key: Any, record: Any) -> IndexEntry | None:
     return parts[0] if len(parts) == 1 else tuple(parts), key
 
 
-def place_in(index: DeclaredIndex, entry: IndexEntry) -> bytes:
-    """Return the place of an entry. Raise `TypeError` if a field cannot be a key."""
+def sort_key_in(index: DeclaredIndex, entry: IndexEntry) -> bytes:
+    """Return the sort key of an entry. Raise `TypeError` if a field cannot be a key."""
     try:
-        return table_place_of(entry[0])
+        return table_sort_key_of(entry[0])
     except TypeError as error:
         raise _cannot_hold(index, entry[1], error) from error
 
@@ -73,7 +73,7 @@ def is_same(one: Any, other: Any) -> bool:
 
 
 def duplicate_error(index: DeclaredIndex, holder: Any, entry: IndexEntry) -> DuplicateKey:
-    """Return the error for an entry whose place the record with the key `holder` has taken."""
+    """Return the error for an entry whose sort key the record with the key `holder` has taken."""
     value, key = entry
     shown = MASK if index.has_excluded else preview(value)
     return DuplicateKey(
@@ -91,7 +91,7 @@ def scan(index: DeclaredIndex, source: Mapping[Any, Any]) -> Table[Any, Any]:
     for key, record in source.items():
         if (entry := entry_of(index, key, record)) is None:
             continue
-        place_in(index, entry)  # Its error names the record.
+        sort_key_in(index, entry)  # Its error names the record.
         if entry[0] in table:
             raise duplicate_error(index, table[entry[0]], entry)
         table[entry[0]] = key

@@ -2,9 +2,9 @@
 
 A row of its own says that an index is built, because an empty index has no rows.
 
-While a sweep builds an index, that holds exactly the records whose place is at most the sweep's cursor. No
+While a sweep builds an index, that holds exactly the records whose sort key is at most the sweep's cursor. No
 code can read it, and each command updates it once, at its end. Clearing or assigning the source gives the
-records other places, so the build then starts again.
+records other sort keys, so the build then starts again.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -51,7 +51,7 @@ class IndexScope(NamedTuple):
 class IndexKeeper:
     """The indexes of one transaction. `get` loads an attribute, and `loaded` has those in use."""
 
-    __slots__ = ("_access", "_get", "_is_final", "_loaded", "_marks", "_scope", "_trackers")
+    __slots__ = ("_access", "_flags", "_get", "_is_final", "_loaded", "_scope", "_trackers")
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class IndexKeeper:
         self._get = get
         self._loaded = loaded
         self._trackers: dict[str, Tracker] = {}
-        self._marks: list[Change] = []
+        self._flags: list[Change] = []
         self._is_final = access.is_query
 
     def adopt(self, name: str, value: Any) -> Any:
@@ -84,7 +84,7 @@ class IndexKeeper:
             if self._access.is_query:
                 set_key_type(scanned := scan(index, source), elements_of(value).key_type)
                 return scanned
-            self._marks.append(built_mark(index))
+            self._flags.append(set_built_flag(index))
         if self._access.is_query:
             return value
         table = elements_of(value)
@@ -117,7 +117,7 @@ class IndexKeeper:
 
     def resume(self) -> bool:
         """After `finish`, prepare for the next command, or return False if an index may be unfinished."""
-        if self._marks or SWEEPS in self._access.rows.heads:
+        if self._flags or SWEEPS in self._access.rows.heads:
             return False
         self._is_final = False
         for tracker in self._trackers.values():
@@ -137,7 +137,7 @@ class IndexKeeper:
             Tracker(index, table, is_built=True, cursor=sweep.cursor).update(source)
         else:
             again = replace(sweep, cursor=None, done=0, total=len(source))
-            self._marks += [(DROP, index.name), *sweep_changes(rows, {key: again})]
+            self._flags += [(DROP, index.name), *sweep_changes(rows, {key: again})]
 
     def _is_due(self, index: DeclaredIndex) -> bool:
         if index.retired <= self._scope.version:
@@ -151,7 +151,7 @@ class IndexKeeper:
     def finish(self) -> list[Change]:
         """Do the final update if it is still due, and return the changes to the indexes' own rows."""
         self.update(is_final=True)
-        return self._marks.copy()
+        return self._flags.copy()
 
     def close(self) -> None:
         """Release the transaction, so that freeing it needs no garbage collection."""
@@ -168,7 +168,7 @@ def _not_readable(index: DeclaredIndex, rows: Rows) -> AdditionNotInForce:
     )
 
 
-def built_mark(index: DeclaredIndex) -> Change:
+def set_built_flag(index: DeclaredIndex) -> Change:
     """Return the change that makes an index readable."""
     return DEFINE, _BUILT + index.name, VALUE, index.text
 

@@ -54,7 +54,7 @@ class AppliedTasks:
             tasks = filter(None, [store.find(wanted.id)])
         for task in tasks:
             is_named = wanted.function in (None, task.name) and wanted.key in (None, task.key)
-            if is_named and task.place >= start and wanted.state in (None, self.state_of(task)):
+            if is_named and task.position >= start and wanted.state in (None, self.state_of(task)):
                 yield task
 
     def _report(self, task: TaskState) -> TaskReport:
@@ -76,7 +76,7 @@ class AppliedTasks:
             error_frames=site.frames,
             cron=f"{task.cron.expression} {task.cron.timezone}" if task.cron else "",
             has_returned=task.has_returned,
-            cursor=task.place,
+            cursor=task.position,
         )
 
     def state_of(self, task: TaskState) -> str:

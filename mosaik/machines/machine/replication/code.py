@@ -21,7 +21,7 @@ from mosaik.machines.machine.checks.search import MisfitSearch
 from mosaik.machines.machine.declarations.row_schema import bind
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.held_calls import find_timer_of, judge_held_calls
-from mosaik.machines.machine.evaluation.pending_defaults import marks_in
+from mosaik.machines.machine.evaluation.pending_defaults import usage_flags_in
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import spec_builder
@@ -90,15 +90,15 @@ class RowsCode(MachineCode):
     def successor(self, previous: MachineSpec | None, version: int) -> MachineSpec:
         if previous is None:
             return spec_builder.first(self._definition, self.spec(version))
-        marks = marks_in(self._runner.rows)
+        flags = usage_flags_in(self._runner.rows)
         previous = self._own_part(previous)
         structure = self._spec_after(previous, version)
-        return spec_builder.successor(self._definition, structure, previous, marks)
+        return spec_builder.successor(self._definition, structure, previous, flags)
 
     def amended(self, spec: MachineSpec) -> MachineSpec:
         if not spec.is_of_machine:
             return spec
-        return self._amended(spec, marks_in(self._runner.rows))
+        return self._amended(spec, usage_flags_in(self._runner.rows))
 
     def has_changes(self, spec: MachineSpec) -> bool:
         if spec.version != self.version:

@@ -5,7 +5,7 @@ from itertools import chain
 from typing import Final
 
 from mosaik.machines.machine.declarations.emitter import snapshot_events
-from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC, Runner
 from mosaik.machines.machine.rows.listing import adopt_pages, list_pages, paged_collections
 from mosaik.machines.machine.rows.pool import ROW_OVERHEAD, PagePool
 from mosaik.machines.machine.rows.store import DROP
@@ -32,7 +32,7 @@ class RunnerPaging:
         others = fork.fork()
         others.apply((DROP, name) for name in paged_collections(fork))
         events = snapshot_events(self._runner.history)
-        return chain([SNAPSHOT_MARK], events, others.snapshot(), list_pages(fork, fork.pool, pins))
+        return chain([SNAPSHOT_MAGIC], events, others.snapshot(), list_pages(fork, fork.pool, pins))
 
     def resume(self, chunks: Iterator[bytes], pins: list[object]) -> None:
         self._runner.restore(chunks)

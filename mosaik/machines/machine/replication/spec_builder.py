@@ -24,9 +24,9 @@ from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.row_schema import RowSchema, StoredField
 from mosaik.machines.machine.evaluation.pending_defaults import (
-    ARGUMENTS_MARK,
-    attribute_mark,
-    field_mark,
+    ARGUMENTS_FLAG,
+    attribute_flag,
+    field_flag,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import (
     encode_attribute,
@@ -60,10 +60,10 @@ def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
 
 
 def successor(
-    definition: Definition, structure: MachineSpec, previous: MachineSpec, marks: Container[str]
+    definition: Definition, structure: MachineSpec, previous: MachineSpec, flags: Container[str]
 ) -> MachineSpec:
     """Return a spec with this code's `structure`, and the defaults that `previous` has fixed."""
-    old, new = _without_unused(definition, previous, marks), definition.row_schema(structure)
+    old, new = _without_unused(definition, previous, flags), definition.row_schema(structure)
     before = contents_of(previous)
     defaults = read_defaults(definition.state, old)
     replaced = replaced_defaults(old, defaults)
@@ -100,19 +100,19 @@ def successor(
     return _fitted(with_contents(structure, contents), old.defaults.attributes)
 
 
-def amended(definition: Definition, spec: MachineSpec, marks: Container[str]) -> MachineSpec:
+def amended(definition: Definition, spec: MachineSpec, flags: Container[str]) -> MachineSpec:
     """Return a spec with the defaults of all that this code adds to it."""
-    schema = _without_unused(definition, spec, marks)
+    schema = _without_unused(definition, spec, flags)
     defaults = read_defaults(definition.state, schema)
     names = schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
     fields = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
-    kept = {*defaults.attributes, *defaults.fields, *defaults.refusals(marks)}
+    kept = {*defaults.attributes, *defaults.fields, *defaults.refusals(flags)}
     fields = [each for each in fields if each.key not in kept]
     encoded = _encoded(definition, schema, defaults, names.difference(kept), fields)
     commands = definition.commands_under(spec)
     pairs = Pairs(recorded_calls(spec), commands.tree(spec.version))
     added = added_defaults(commands.union, spec.version, pairs, encoded.arguments)
-    if ARGUMENTS_MARK in marks:
+    if ARGUMENTS_FLAG in flags:
         added |= encoded.arguments
     arguments = encoded.arguments | _within_limit(added, encoded.arguments)
     by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
@@ -130,15 +130,15 @@ def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
     return spec
 
 
-def _without_unused(definition: Definition, spec: MachineSpec, marks: Container[str]) -> RowSchema:
-    """Return a spec's schema without the defaults that are not in force and have no mark."""
+def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[str]) -> RowSchema:
+    """Return a spec's schema without the defaults that are not in force and have no flag."""
     schema, calls = definition.row_schema(spec), recorded_calls(spec).parts
     defaults, parts = schema.defaults, _parts_of(schema.in_force)
-    parts |= {("", name) for name in defaults.attributes if attribute_mark(name) in marks}
+    parts |= {("", name) for name in defaults.attributes if attribute_flag(name) in flags}
     for tag, fields in defaults.fields.items():
-        parts |= {(tag, name) for name in fields if field_mark(name) in marks}
+        parts |= {(tag, name) for name in fields if field_flag(name) in flags}
     arguments = defaults.arguments.items()
-    used = {path: each for path, each in arguments if path in calls or ARGUMENTS_MARK in marks}
+    used = {path: each for path, each in arguments if path in calls or ARGUMENTS_FLAG in flags}
     return schema._replace(defaults=replace(_selected(defaults, parts), arguments=used))
 
 

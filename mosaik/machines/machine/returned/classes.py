@@ -198,7 +198,7 @@ class ReturnedClasses(Classes):
         self._gaps: Final = gaps
         self._writable: Final = writable
         self._advise: Final = advise
-        self._marked: Final[dict[object, bytes]] = {}
+        self._extended: Final[dict[object, bytes]] = {}
         self.declared = dict.fromkeys(it for it in gaps.tags if not issubclass(it, Rejected))
         self.retag(gaps.schema.history.former_tags, gaps.schema.recorded_tags)
         self.default_of = self._default_of
@@ -220,15 +220,15 @@ class ReturnedClasses(Classes):
 
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
         encoded = super().header(cls, names, omitted)
-        if (omitted or issubclass(cls, str)) and encoded not in self._marked:
+        if (omitted or issubclass(cls, str)) and encoded not in self._extended:
             header = decode_header(encoded)
             retired = (
                 RETIRED + it.stored_name for it in described_fields(cls) if it.name in omitted
             )
-            marks = [_IS_TEXT] if issubclass(cls, Enum) else retired
-            marked = replace(header, fields=(*header.fields, *marks))
-            remember(self._marked, encoded, msgspec.msgpack.encode(marked))
-        return self._marked.get(encoded, encoded)
+            extra = [_IS_TEXT] if issubclass(cls, Enum) else retired
+            extended = replace(header, fields=(*header.fields, *extra))
+            remember(self._extended, encoded, msgspec.msgpack.encode(extended))
+        return self._extended.get(encoded, encoded)
 
     def candidates(self, header: Header) -> list[Any]:
         """A header has a module only if the writer has another class of that name. That one is no match."""

@@ -24,7 +24,7 @@ from mosaik.schema.model import ANY, NAMED, Container, Role, Type, tag_of
 from mosaik.state_machine.values.classes import declared_by
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.shapes import ATOMS
-from mosaik.state_machine.values.unknown import Unknown, mark_literals
+from mosaik.state_machine.values.unknown import Unknown, replace_unknown_literals
 
 
 class Returned:
@@ -193,7 +193,7 @@ class Returned:
                 "keys, or give it a union"
             )
         for each in with_literals:
-            value = mark_literals(value, each, {})
+            value = replace_unknown_literals(value, each, {})
         return value
 
 

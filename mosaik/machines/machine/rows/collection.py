@@ -2,15 +2,15 @@
 
 Theory of operation
 -------------------
-A row has a *place*, a key and a value. Rows are sorted by place, and kept in leaves of a few hundred. A leaf
-has one list per column, so scans and snapshots handle a whole leaf in one call. A deletion leaves
+A row has a *sort key*, a key and a value. Rows are sorted by sort key, and kept in leaves of a few hundred. A
+leaf has one list per column, so scans and snapshots handle a whole leaf in one call. A deletion leaves
 nothing behind: an empty leaf is removed, and a sparse one is joined with a neighbour that has room.
 
 A fork shares all leaves, and each side copies a leaf before it first writes to it. A shared leaf thus never
 changes, and the two sides may be used by different threads.
 
-Where a key does not determine its place, as in a dict, an index maps the key's *identity* to the place. The
-index is derived from the rows, and is shared in the same way, in shards.
+Where a key does not determine its sort key, as in a dict, an index maps the key's *identity* to the sort key.
+The index is derived from the rows, and is shared in the same way, in shards.
 
 Columns and shards hold only numbers, strings and bytes, so they are in no reference cycle. They are hidden
 from the garbage collector, which would otherwise visit every row in each full collection.
@@ -30,7 +30,8 @@ from mosaik._util.untracked import untrack
 Cell = bytes | str | int | float | bool | None
 #: A row's key and value.
 Row = tuple[Cell, Cell]
-#: The places, keys and values of consecutive rows. The places of a collection are all ints or all bytes.
+#: The sort keys, keys and values of consecutive rows. The sort keys of a collection are all ints or all
+#: bytes.
 Columns = tuple[list[Any], list[Any], list[Any]]
 
 _LEAF_ROWS: Final = 256
@@ -58,7 +59,7 @@ class Leaf(Protocol):
     owner: object
 
     @property
-    def places(self) -> list[Any]: ...
+    def sort_keys(self) -> list[Any]: ...
     @property
     def keys(self) -> list[Cell]: ...
     @property
@@ -67,12 +68,12 @@ class Leaf(Protocol):
 
 class _Leaf(msgspec.Struct, gc=False):
     owner: object
-    places: list[Any]
+    sort_keys: list[Any]
     keys: list[Cell]
     values: list[Cell]
 
     def __post_init__(self) -> None:
-        untrack(self.places)
+        untrack(self.sort_keys)
         untrack(self.keys)
         untrack(self.values)
 
@@ -82,7 +83,7 @@ def _cell_ids(leaf: Leaf) -> Iterator[tuple[int, int]]:
 
 
 class Collection:
-    """The rows of one container, ordered by their sort keys, which are called places.
+    """The rows of one container, ordered by their sort keys, which are called sort keys.
 
     While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding. `length` is the
     total length of the keys and values that are bytes or strings.
@@ -99,7 +100,7 @@ class Collection:
         self._owner = object()
         #: A leaf is empty only if it is the only one.
         self._leaves: list[Leaf] = [_Leaf(self._owner, [], [], [])]
-        #: The lowest place that belongs in each leaf but the first.
+        #: The lowest sort key that belongs in each leaf but the first.
         self._bounds: list[Any] = []
         self._shards: dict[int, dict[Cell, Any]] = {}
         self._own_shards: dict[int, dict[Cell, Any]] = {}
@@ -127,33 +128,33 @@ class Collection:
         fork.length = sum(sum(map(length_hint, leaf.keys)) for leaf in self._leaves)
         fork.has_encoded_keys = self.has_encoded_keys
         fork._leaves = [
-            _Leaf(None, it.places, it.keys, [None] * len(it.keys)) for it in self._leaves
+            _Leaf(None, it.sort_keys, it.keys, [None] * len(it.keys)) for it in self._leaves
         ]
         fork._bounds = self._bounds.copy()
         self._owner = object()
         return fork
 
     def find(self, identity: Cell) -> Any:
-        """Return the place of the key with this identity, or None."""
+        """Return the sort key of the key with this identity, or None."""
         return self._shards.get(hash(identity) % _SHARDS, _NO_SHARD).get(identity)
 
-    def get(self, place: Any) -> Row | None:
-        leaf = self._leaves[bisect_right(self._bounds, place)]
-        at = bisect_right(leaf.places, place) - 1
-        if at < 0 or leaf.places[at] != place:
+    def get(self, sort_key: Any) -> Row | None:
+        leaf = self._leaves[bisect_right(self._bounds, sort_key)]
+        at = bisect_right(leaf.sort_keys, sort_key) - 1
+        if at < 0 or leaf.sort_keys[at] != sort_key:
             return None
         return leaf.keys[at], leaf.values[at]
 
     def end(self, side: int) -> Any:
-        """Return the first place for side 0, and the last for side -1. There must be a row."""
-        return self._leaves[side].places[side]
+        """Return the first sort key for side 0, and the last for side -1. There must be a row."""
+        return self._leaves[side].sort_keys[side]
 
-    def first_place(self, low: Any, high: Any) -> Any:
-        """Return the first place from `low` and below `high`, or None."""
+    def first_sort_key(self, low: Any, high: Any) -> Any:
+        """Return the first sort key from `low` and below `high`, or None."""
         number = bisect_right(self._bounds, low)
         for leaf in self._leaves[number : number + 2]:
-            if (at := bisect_left(places := leaf.places, low)) < len(places):
-                return places[at] if places[at] < high else None
+            if (at := bisect_left(sort_keys := leaf.sort_keys, low)) < len(sort_keys):
+                return sort_keys[at] if sort_keys[at] < high else None
         return None
 
     def scan(
@@ -164,19 +165,25 @@ class Collection:
         last = len(self._bounds) if high is None else bisect_left(self._bounds, high)
         for number in range(last, first - 1, -1) if reverse else range(first, last + 1):
             leaf = self._leaves[number]
-            places, keys, values = leaf.places, leaf.keys, leaf.values
+            sort_keys, keys, values = leaf.sort_keys, leaf.keys, leaf.values
             if low is not None or high is not None:
-                start = 0 if low is None else bisect_left(places, low)
-                stop = None if high is None else bisect_left(places, high)
-                places, keys, values = places[start:stop], keys[start:stop], values[start:stop]
-            if places:
+                start = 0 if low is None else bisect_left(sort_keys, low)
+                stop = None if high is None else bisect_left(sort_keys, high)
+                sort_keys, keys, values = (
+                    sort_keys[start:stop],
+                    keys[start:stop],
+                    values[start:stop],
+                )
+            if sort_keys:
                 yield (
-                    (places[::-1], keys[::-1], values[::-1]) if reverse else (places, keys, values)
+                    (sort_keys[::-1], keys[::-1], values[::-1])
+                    if reverse
+                    else (sort_keys, keys, values)
                 )
 
-    def after(self, place: Any, start: Any = None) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield the place, key and value of each row after a place, or for None from `start`; see `scan`."""
-        low = start if place is None else place + (1 if type(place) is int else b"\0")
+    def after(self, sort_key: Any, start: Any = None) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield (sort key, key, value) for the rows after `sort_key`, or from `start` if that is None."""
+        low = start if sort_key is None else sort_key + (1 if type(sort_key) is int else b"\0")
         for columns in self.scan(low):
             yield from zip(*columns, strict=True)
 
@@ -184,29 +191,31 @@ class Collection:
         """Yield at least those rows whose key and value no row of an earlier fork has."""
         shared = set(map(id, fork._leaves))
         for leaf in self._leaves:
-            if id(leaf) in shared or not leaf.places:
+            if id(leaf) in shared or not leaf.sort_keys:
                 continue
-            first, last = (bisect_right(fork._bounds, leaf.places[at]) for at in (0, -1))
+            first, last = (bisect_right(fork._bounds, leaf.sort_keys[at]) for at in (0, -1))
             known = set[object]().union(*map(_cell_ids, fork._leaves[first : last + 1]))
             is_new = map(not_, map(known.__contains__, _cell_ids(leaf)))
-            yield from compress(zip(leaf.places, leaf.keys, leaf.values, strict=True), is_new)
+            yield from compress(zip(leaf.sort_keys, leaf.keys, leaf.values, strict=True), is_new)
 
     def count_between(self, low: Any, high: Any) -> int:
         """Count the rows from `low` and below `high`, which is greater, without visiting them."""
         leaves = self._leaves[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
-        before_last = sum(len(leaf.places) for leaf in leaves[:-1])
+        before_last = sum(len(leaf.sort_keys) for leaf in leaves[:-1])
         return (
-            before_last + bisect_left(leaves[-1].places, high) - bisect_left(leaves[0].places, low)
+            before_last
+            + bisect_left(leaves[-1].sort_keys, high)
+            - bisect_left(leaves[0].sort_keys, low)
         )
 
     def estimate_between(self, low: Any, high: Any) -> int:
         """Do `count_between`, or approximate it where that would have to read from the disk."""
         return self.count_between(low, high)
 
-    def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
+    def put(self, sort_key: Any, key: Cell, value: Cell) -> Row | None:
         """Store a row, and return the one that it replaces."""
         self.writes += 1
-        number = bisect_right(self._bounds, place)
+        number = bisect_right(self._bounds, sort_key)
         leaf = self._leaves[number]
         if leaf.owner is not self._owner:
             leaf = self._copy_leaf(number)
@@ -214,9 +223,9 @@ class Collection:
             self.has_encoded_keys = True
         if type(value) is bytes:
             self.has_encoded_values = True
-        at = bisect_right(leaf.places, place) - 1
-        if at < 0 or leaf.places[at] != place:
-            self._insert(number, at + 1, place, key, value)
+        at = bisect_right(leaf.sort_keys, sort_key) - 1
+        if at < 0 or leaf.sort_keys[at] != sort_key:
+            self._insert(number, at + 1, sort_key, key, value)
             return None
         old = leaf.keys[at], leaf.values[at]
         self.length += length_hint(value) - length_hint(old[1])
@@ -227,59 +236,59 @@ class Collection:
             leaf.keys[at] = key
         elif old[0] != key:
             leaf.keys[at] = key
-            self._unindex(old[0], place)
-            self._index(key, place)
+            self._unindex(old[0], sort_key)
+            self._index(key, sort_key)
         return old
 
-    def _insert(self, number: int, at: int, place: Any, key: Cell, value: Cell) -> None:
+    def _insert(self, number: int, at: int, sort_key: Any, key: Cell, value: Cell) -> None:
         leaf = self._leaves[number]
-        leaf.places.insert(at, place)
+        leaf.sort_keys.insert(at, sort_key)
         leaf.keys.insert(at, key)
         leaf.values.insert(at, value)
         self.count += 1
         self.length += length_hint(key) + length_hint(value)
         if self.is_indexed:
-            self._index(key, place)
-        if len(leaf.places) > _LEAF_ROWS:
+            self._index(key, sort_key)
+        if len(leaf.sort_keys) > _LEAF_ROWS:
             self._split(number, at)
 
     def _split(self, number: int, at: int) -> None:
         leaf = self._leaves[number]
         # Rows that are appended leave full leaves behind.
         cut = at if at == _LEAF_ROWS and number == len(self._bounds) else _LEAF_ROWS // 2
-        upper = _Leaf(self._owner, leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:])
-        del leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:]
+        upper = _Leaf(self._owner, leaf.sort_keys[cut:], leaf.keys[cut:], leaf.values[cut:])
+        del leaf.sort_keys[cut:], leaf.keys[cut:], leaf.values[cut:]
         self._leaves.insert(number + 1, upper)
-        self._bounds.insert(number, upper.places[0])
+        self._bounds.insert(number, upper.sort_keys[0])
 
-    def delete(self, place: Any) -> Row | None:
-        """Remove and return the row at a place, if there is one."""
+    def delete(self, sort_key: Any) -> Row | None:
+        """Remove and return the row at a sort key, if there is one."""
         self.writes += 1
-        number = bisect_right(self._bounds, place)
+        number = bisect_right(self._bounds, sort_key)
         leaf = self._leaves[number]
-        at = bisect_right(leaf.places, place) - 1
-        if at < 0 or leaf.places[at] != place:
+        at = bisect_right(leaf.sort_keys, sort_key) - 1
+        if at < 0 or leaf.sort_keys[at] != sort_key:
             return None
         if leaf.owner is not self._owner:
             leaf = self._copy_leaf(number)
-        del leaf.places[at]
+        del leaf.sort_keys[at]
         old = leaf.keys.pop(at), leaf.values.pop(at)
         self.count -= 1
         self.length -= length_hint(old[0]) + length_hint(old[1])
         if self.is_indexed:
-            self._unindex(old[0], place)
-        if self._bounds and not leaf.places:
+            self._unindex(old[0], sort_key)
+        if self._bounds and not leaf.sort_keys:
             del self._leaves[number], self._bounds[max(number - 1, 0)]
-        elif self._bounds and len(leaf.places) < SPARSE * _LEAF_ROWS:
+        elif self._bounds and len(leaf.sort_keys) < SPARSE * _LEAF_ROWS:
             self._join_sparse(number)
         return old
 
     def _join_sparse(self, number: int) -> None:
         for first in self._pairs_with(number):
             one, other = self._leaves[first : first + 2]
-            if len(one.places) + len(other.places) <= JOINED * _LEAF_ROWS:
+            if len(one.sort_keys) + len(other.sort_keys) <= JOINED * _LEAF_ROWS:
                 columns = (
-                    one.places + other.places,
+                    one.sort_keys + other.sort_keys,
                     one.keys + other.keys,
                     one.values + other.values,
                 )
@@ -291,32 +300,32 @@ class Collection:
         """Return the number of the first leaf in each pair of neighbours that a leaf belongs to."""
         return range(max(number - 1, 0), min(number + 1, len(self._bounds)))
 
-    def extend(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
+    def extend(self, sort_keys: list[Any], keys: list[Cell], values: list[Cell]) -> None:
         """Append sorted rows that follow all others."""
         self.has_encoded_keys = self.has_encoded_keys or bytes in map(type, keys)
         self.has_encoded_values = self.has_encoded_values or bytes in map(type, values)
         self.length += sum(map(length_hint, keys)) + sum(map(length_hint, values))
-        self._append_leaves(places, keys, values)
+        self._append_leaves(sort_keys, keys, values)
         if self.is_indexed:
-            self._index_all(places, keys)
+            self._index_all(sort_keys, keys)
 
-    def _append_leaves(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
-        for start in range(0, len(places), _LEAF_ROWS):
+    def _append_leaves(self, sort_keys: list[Any], keys: list[Cell], values: list[Cell]) -> None:
+        for start in range(0, len(sort_keys), _LEAF_ROWS):
             part = slice(start, start + _LEAF_ROWS)
             if self.count:
-                self._bounds.append(places[start])
+                self._bounds.append(sort_keys[start])
             else:
                 self._leaves.clear()
-            self._leaves.append(_Leaf(self._owner, places[part], keys[part], values[part]))
-            self.count += len(self._leaves[-1].places)
+            self._leaves.append(_Leaf(self._owner, sort_keys[part], keys[part], values[part]))
+            self.count += len(self._leaves[-1].sort_keys)
 
-    def _index_all(self, places: list[Any], keys: list[Cell]) -> None:
+    def _index_all(self, sort_keys: list[Any], keys: list[Cell]) -> None:
         # As `_index` does. Its three calls per row would be most of the time of a restore.
         identities = map(identity_of, keys) if self.has_encoded_keys else keys
         own = self._own_shards.get
-        for identity, place in zip(identities, places, strict=True):
+        for identity, sort_key in zip(identities, sort_keys, strict=True):
             shard = own(hash(identity) % _SHARDS) or self._own_shard(identity)
-            shard[identity] = place
+            shard[identity] = sort_key
 
     def release(self) -> None:
         """Free the rows in small steps, between which other threads can run. Use nothing afterwards."""
@@ -328,7 +337,7 @@ class Collection:
 
     def _copy_leaf(self, number: int) -> Leaf:
         old = self._leaves[number]
-        self._leaves[number] = _Leaf(self._owner, old.places[:], old.keys[:], old.values[:])
+        self._leaves[number] = _Leaf(self._owner, old.sort_keys[:], old.keys[:], old.values[:])
         return self._leaves[number]
 
     def _own_shard(self, identity: Cell) -> dict[Cell, Any]:
@@ -339,11 +348,13 @@ class Collection:
             self._shards[number] = self._own_shards[number] = shard
         return shard
 
-    def _index(self, key: Cell, place: Any) -> None:
+    def _index(self, key: Cell, sort_key: Any) -> None:
         identity = identity_of(key)
-        self._own_shard(identity)[identity] = place
+        self._own_shard(identity)[identity] = sort_key
 
-    def _unindex(self, key: Cell, place: Any) -> None:
+    def _unindex(self, key: Cell, sort_key: Any) -> None:
         identity = identity_of(key)
-        if self.find(identity) == place:  # A key that moves may have reached its new place first.
+        if (
+            self.find(identity) == sort_key
+        ):  # A key that moves may have reached its new sort key first.
             del self._own_shard(identity)[identity]

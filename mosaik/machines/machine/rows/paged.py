@@ -21,7 +21,7 @@ _PAGE_BYTES: Final = 4000
 _FEW_ROWS: Final = 8
 _LARGE_FACTOR: Final = 8
 _PAGE_ROWS: Final = 256
-#: About what encoding adds to the lengths of a row's place, key and value.
+#: About what encoding adds to the lengths of a row's sort key, key and value.
 _FRAMING_BYTES: Final = 10
 #: A scan keeps only its first pages in memory. A long one would evict all others, and then its own.
 _KEPT_BY_SCAN: Final = 2
@@ -56,8 +56,8 @@ class PagedCollection(Collection):
         """Take the `pages` and `bounds` of a checkpoint. Only an index needs them to be read."""
         self.pages[:] = pages
         self._bounds = bounds
-        for places, keys, _ in self.scan() if self.is_indexed else ():
-            self._index_all(places, keys)
+        for sort_keys, keys, _ in self.scan() if self.is_indexed else ():
+            self._index_all(sort_keys, keys)
 
     def fork(self) -> "PagedCollection":
         fork = PagedCollection(self._pool, is_indexed=self.is_indexed)
@@ -77,10 +77,10 @@ class PagedCollection(Collection):
 
     # -- reading ------------------------------------------------------------------------------------
 
-    def get(self, place: Any) -> Row | None:
-        places, keys, values = self._pool.load(self.pages[bisect_right(self._bounds, place)])
-        at = bisect_right(places, place) - 1
-        if at < 0 or places[at] != place:
+    def get(self, sort_key: Any) -> Row | None:
+        sort_keys, keys, values = self._pool.load(self.pages[bisect_right(self._bounds, sort_key)])
+        at = bisect_right(sort_keys, sort_key) - 1
+        if at < 0 or sort_keys[at] != sort_key:
             return None
         return keys[at], None if self.hides_values else values[at]
 
@@ -96,11 +96,11 @@ class PagedCollection(Collection):
             columns = read(self.pages[last if reverse else first])
             start = 0 if low is None else bisect_left(columns[0], low)
             stop = None if high is None else bisect_left(columns[0], high)
-            places, keys, values = (column[start:stop][::step] for column in columns)
+            sort_keys, keys, values = (column[start:stop][::step] for column in columns)
             if first < last:
                 low, high = (low, bounds[last - 1]) if reverse else (bounds[first], high)
-            if places:
-                yield places, keys, [None] * len(places) if self.hides_values else values
+            if sort_keys:
+                yield sort_keys, keys, [None] * len(sort_keys) if self.hides_values else values
             if first >= last:
                 return
 
@@ -109,7 +109,7 @@ class PagedCollection(Collection):
         first, last = bisect_right(self._bounds, low), bisect_left(self._bounds, high)
         if (inner := last - first - 1) <= 0:
             return self.count_between(low, high)
-        head, tail = self.pages[first].places, self.pages[last].places
+        head, tail = self.pages[first].sort_keys, self.pages[last].sort_keys
         at_ends = len(head) - bisect_left(head, low) + bisect_left(tail, high)
         return at_ends + inner * (self.count - len(head) - len(tail)) // (len(self.pages) - 2)
 
@@ -127,33 +127,33 @@ class PagedCollection(Collection):
 
     # -- writing ------------------------------------------------------------------------------------
 
-    def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
+    def put(self, sort_key: Any, key: Cell, value: Cell) -> Row | None:
         with self._pool.lock:
             length = self.length
-            old = super().put(place, key, value)
-            number = bisect_right(self._bounds, place)
+            old = super().put(sort_key, key, value)
+            number = bisect_right(self._bounds, sort_key)
             page = self.pages[number]
             page.size += self.length - length
             if old is None:
-                page.size += length_hint(place) + _FRAMING_BYTES
+                page.size += length_hint(sort_key) + _FRAMING_BYTES
             self.key_length += length_hint(key) - (length_hint(old[0]) if old else 0)
-            if _fits(len(page.places), page.size):
+            if _fits(len(page.sort_keys), page.size):
                 self._pool.charge(page)
             else:
                 # Rows that are appended leave full pages behind.
-                is_last = number == len(self._bounds) and place == page.places[-1]
-                most = _PAGE_ROWS if is_last else (len(page.places) + 1) // 2
+                is_last = number == len(self._bounds) and sort_key == page.sort_keys[-1]
+                most = _PAGE_ROWS if is_last else (len(page.sort_keys) + 1) // 2
                 self._replace(number, self._paginate(self._pool.peek(page), most))
         return old
 
-    def delete(self, place: Any) -> Row | None:
+    def delete(self, sort_key: Any) -> Row | None:
         with self._pool.lock:
-            number, pages_before = bisect_right(self._bounds, place), len(self._leaves)
-            if (old := super().delete(place)) is not None:
+            number, pages_before = bisect_right(self._bounds, sort_key), len(self._leaves)
+            if (old := super().delete(sort_key)) is not None:
                 self.key_length -= length_hint(old[0])
                 if len(self._leaves) == pages_before:
                     page = self.pages[number]
-                    page.size = max(page.size - _size_of(place, *old), 0)
+                    page.size = max(page.size - _size_of(sort_key, *old), 0)
                     self._pool.charge(page)
                     if page.size < SPARSE * _PAGE_BYTES:
                         self._join_small(number)
@@ -181,20 +181,20 @@ class PagedCollection(Collection):
                 self._replace(first, [self._new_page(columns, size)])
                 return
 
-    def _append_leaves(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
+    def _append_leaves(self, sort_keys: list[Any], keys: list[Cell], values: list[Cell]) -> None:
         self.key_length += sum(map(length_hint, keys))
-        pages = self._paginate((places, keys, values), _PAGE_ROWS)
+        pages = self._paginate((sort_keys, keys, values), _PAGE_ROWS)
         if self.count:
-            self._bounds.append(places[0])
-        self.count += len(places)
+            self._bounds.append(sort_keys[0])
+        self.count += len(sort_keys)
         with self._pool.lock:
             self._replace(len(self._bounds), pages)
 
     def _copy_leaf(self, number: int) -> Page:
         assert not self.hides_values
         old = self.pages[number]
-        places, keys, values = self._pool.load(old)
-        self.pages[number] = page = self._new_page((places[:], keys[:], values[:]), old.size)
+        sort_keys, keys, values = self._pool.load(old)
+        self.pages[number] = page = self._new_page((sort_keys[:], keys[:], values[:]), old.size)
         return page
 
     def _new_page(self, columns: Columns, size: int) -> Page:
@@ -207,9 +207,9 @@ class PagedCollection(Collection):
 
     def _paginate(self, columns: Columns, most: int) -> list[Page]:
         """Spread rows over full pages of at most `most` rows."""
-        places, keys, values = columns
+        sort_keys, keys, values = columns
         starts, sizes = [0], [0]
-        for at, size in enumerate(map(_size_of, places, keys, values)):
+        for at, size in enumerate(map(_size_of, sort_keys, keys, values)):
             rows = at - starts[-1] + 1
             if rows > most or not _fits(rows, sizes[-1] + size):
                 starts.append(at)
@@ -217,19 +217,19 @@ class PagedCollection(Collection):
             sizes[-1] += size
         parts = map(slice, starts, [*starts[1:], None])
         return [
-            self._new_page((places[part], keys[part], values[part]), size)
+            self._new_page((sort_keys[part], keys[part], values[part]), size)
             for part, size in zip(parts, sizes, strict=True)
         ]
 
     def _replace(self, number: int, pages: list[Page]) -> None:
         self.pages[number : number + 1] = pages
-        self._bounds[number:number] = [page.places[0] for page in pages[1:]]
+        self._bounds[number:number] = [page.sort_keys[0] for page in pages[1:]]
         for page in pages:
             self._pool.charge(page)
 
 
-def _size_of(place: Any, key: Cell, value: Cell) -> int:
-    return length_hint(place) + length_hint(key) + length_hint(value) + _FRAMING_BYTES
+def _size_of(sort_key: Any, key: Cell, value: Cell) -> int:
+    return length_hint(sort_key) + length_hint(key) + length_hint(value) + _FRAMING_BYTES
 
 
 def _fits(rows: int, size: int) -> bool:

@@ -59,7 +59,7 @@ class Page:
         self.size = 0
 
     @property
-    def places(self) -> list[Any]:
+    def sort_keys(self) -> list[Any]:
         return (self.columns or self._pool.load(self))[0]
 
     @property

@@ -25,9 +25,9 @@ from mosaik.machines.machine.rows.pool import PagePool
 #: The kinds of heads. These numbers and the following ones are part of the log format.
 VALUE, SORTED, INDEXED = 0, 1, 2
 
-#: `(PUT, name, place, key, value)` stores a row.
+#: `(PUT, name, sort_key, key, value)` stores a row.
 PUT: Final = 0
-#: `(DELETE, name, place)` removes a row.
+#: `(DELETE, name, sort_key)` removes a row.
 DELETE: Final = 1
 #: `(DEFINE, name, kind, cell)` sets a head, and removes all rows of that name.
 DEFINE: Final = 2
@@ -35,7 +35,7 @@ DEFINE: Final = 2
 DROP: Final = 3
 #: `(MOVE, {new: old})` renames collections, all at once.
 MOVE: Final = 4
-#: `(COPY_KEYS, name, source)` defines a collection with the places and keys of another.
+#: `(COPY_KEYS, name, source)` defines a collection with the sort keys and keys of another.
 COPY_KEYS: Final = 5
 
 Change = Sequence[Any]
@@ -87,8 +87,8 @@ class Rows:
         for change in changes:
             operation = change[0]
             if operation == PUT:
-                _, name, place, key, value = change
-                self.collections[name].put(place, key, value)
+                _, name, sort_key, key, value = change
+                self.collections[name].put(sort_key, key, value)
             elif operation == DELETE:
                 self.collections[change[1]].delete(change[2])
                 self.deletions += 1

@@ -14,7 +14,7 @@ Commands go on meanwhile, and each kind of sweep has a rule for them:
 
 * An index holds exactly the records up to the cursor. Commands maintain those; see `indexes.keeper`.
 * A retired field reads as its default before it is deleted, and no command can store it.
-* A backfill goes by key. The places of a dict change, so there it follows a copy of the keys. In a
+* A backfill goes by key. The sort keys of a dict change, so there it follows a copy of the keys. In a
   table, it goes from the start of its range to the last key that the range had when the backfill was started.
 
 `store` has the rows of the sweeps, and `slices` runs them. `planning` says which sweeps a new spec starts,

@@ -10,7 +10,7 @@ from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
 from mosaik.schema.calls.names import name_in
-from mosaik.state_machine.values.keys import table_place_of
+from mosaik.state_machine.values.keys import table_sort_key_of
 from mosaik.state_machine.values.table import Bounds, Table, locate
 
 #: The limit for the call of a backfill and the command that follows it. Each slice logs them again.
@@ -80,7 +80,7 @@ def complete_backfills(
 def _keys_to_visit(rows: Any, sweep: Sweep) -> list[Any]:
     if not isinstance(sweep.end, bytes):
         return list(rows)
-    return [key for key in rows if sweep.start <= table_place_of(key) <= sweep.end]
+    return [key for key in rows if sweep.start <= table_sort_key_of(key) <= sweep.end]
 
 
 def _run_sequel(definition: Definition, machine: Any, transaction: Transaction, call: Any) -> None:

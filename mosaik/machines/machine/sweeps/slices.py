@@ -21,7 +21,7 @@ from mosaik.machines.machine.evaluation.row_names import describe_row
 from mosaik.machines.machine.evaluation.stale_rows import layouts_in, names_any
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.evaluation.workspace import Workspace
-from mosaik.machines.machine.indexes.keeper import IndexScope, built_mark
+from mosaik.machines.machine.indexes.keeper import IndexScope, set_built_flag
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.rows.collection import Cell, Collection, identity_of
 from mosaik.machines.machine.rows.store import COPY_KEYS, DEFINE, PUT, SORTED, Change, Rows
@@ -73,8 +73,8 @@ class Slice:
         self._end: Any = sweep.end
         self._count = 0
         self._is_last = False
-        #: The place in the source of the row that was visited last.
-        self._place: Any = None
+        #: The sort key in the source of the row that was visited last.
+        self._sort_key: Any = None
 
     @property
     def rows(self) -> int:
@@ -91,7 +91,7 @@ class Slice:
                 deadline = time.perf_counter() + _OVERRUN * self._pace.seconds
             if self._count >= limit or time.perf_counter() > deadline:
                 return
-            self._cursor = self._place = row[0]
+            self._cursor = self._sort_key = row[0]
             self._count += 1
             yield row
         self._is_last = True
@@ -106,7 +106,7 @@ class Slice:
         tracker.add_rows(source, self._take(source.rows.after(self._cursor)))
         tracker.insert_waiting()
         if self._is_last:
-            self.changes.append(built_mark(index))
+            self.changes.append(set_built_flag(index))
 
     def delete_retired(self, transaction: Transaction) -> None:
         rows = transaction.access.rows
@@ -118,9 +118,9 @@ class Slice:
         transaction.keep_indexes(IndexScope({}, 0))  # No index has a retired field.
         stale = [name for name, it in layouts_in(rows, self._workspace.classes) if it.skipped]
         source = transaction.elements(self.sweep.source)
-        for place, key, cell in self._take(collection.after(self._cursor)):
+        for sort_key, key, cell in self._take(collection.after(self._cursor)):
             if names_any(cell, stale):
-                source.put(place, key, source.value(place, cell))
+                source.put(sort_key, key, source.value(sort_key, cell))
 
     def backfill(self, transaction: Transaction, visit: Callable[[Any, Any], None]) -> None:
         name, rows = self.sweep.source, transaction.access.rows
@@ -132,9 +132,9 @@ class Slice:
         for _, key, _ in self._take(ahead):
             source = transaction.elements(name)  # The method may assign the attribute.
             if keys is not None:
-                self._place = source.rows.find(identity_of(key))
-            if self._place is not None:
-                visit(source.key(source.row(self._place)[0]), source.get(self._place))
+                self._sort_key = source.rows.find(identity_of(key))
+            if self._sort_key is not None:
+                visit(source.key(source.row(self._sort_key)[0]), source.get(self._sort_key))
             if transaction.timers is not None and transaction.timers.has_staged(self.timer.key):
                 return
 
@@ -145,7 +145,7 @@ class Slice:
             yield row
 
     def _copy_keys(self, source: Elements, rows: Rows) -> None:
-        """Do the first slice over a dict. A row may change its place there, but it keeps that in the copy."""
+        """Run the first slice over a dict: copy its keys, because a row's sort key may change later."""
         if not source.rows.count:
             self._is_last = True
             return
@@ -222,11 +222,11 @@ class Slice:
                 "this work, run the previous one until that has ended"
             )
         name, raised = self.sweep.source, f"it raised {type(error).__name__:.100}"
-        if self._place is None or name not in rows.collections:
+        if self._sort_key is None or name not in rows.collections:
             return raised
         access = Access(rows, self._workspace.codec, lambda: None, is_query=False)
         where = self._workspace.attributes[name].where
-        return f"{raised} at {describe_row(access, name, where, self._place)}"
+        return f"{raised} at {describe_row(access, name, where, self._sort_key)}"
 
 
 def _running_kinds(rows: Rows) -> list[SweepKind]:
@@ -237,5 +237,5 @@ def _key_changes(name: str, origin: str | None, source: Collection) -> list[Chan
     if origin is not None:
         return [(COPY_KEYS, name, origin)]
     # The attribute has its default, which the rows do not hold.
-    puts = [(PUT, name, place, key, None) for place, key, _ in source.after(None)]
+    puts = [(PUT, name, sort_key, key, None) for sort_key, key, _ in source.after(None)]
     return [(DEFINE, name, SORTED, None), *puts]

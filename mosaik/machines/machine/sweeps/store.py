@@ -32,13 +32,13 @@ class Sweep(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         name: The stored name of the index or the backfill. A deletion has that of its source.
         total: The rows that it expects to visit, of which it has `done` some.
-        cursor: The place of the last row that it has visited, or None before the first.
-        end: The last place to visit, or None to go on until there is no further row.
+        cursor: The sort key of the last row that it has visited, or None before the first.
+        end: The last sort key to visit, or None to go on until there is no further row.
         limit: The most rows of its next slice.
         definition: The text of an index's definition.
         then: The encoded command that follows a backfill. Once that `is_finished`, its timer holds this.
         fault: Why it is stopped. It quotes keys at most.
-        start: The lowest place to visit, for a backfill over a range of a table.
+        start: The lowest sort key to visit, for a backfill over a range of a table.
     """
 
     kind: SweepKind
@@ -85,8 +85,10 @@ def find_sweep(rows: Rows, key: str) -> Sweep | None:
 
 def sweeps_in(rows: Rows) -> Iterator[tuple[str, Sweep]]:
     """Yield each sweep with its key."""
-    for places, _, cells in rows.collections[SWEEPS].scan() if SWEEPS in rows.collections else ():
-        yield from zip(map(bytes.decode, places), map(_decode, cells), strict=True)
+    for sort_keys, _, cells in (
+        rows.collections[SWEEPS].scan() if SWEEPS in rows.collections else ()
+    ):
+        yield from zip(map(bytes.decode, sort_keys), map(_decode, cells), strict=True)
 
 
 def sweep_changes(rows: Rows, staged: Mapping[str, Sweep | None]) -> list[Change]:

@@ -139,7 +139,7 @@ def _append(store: TaskStore, task: TaskState, call: bytes) -> TaskState:
     """Add a task behind all others."""
     is_blocked = task.queue is not None and store.head_of(task.queue) is not None
     phase = Phase.BLOCKED if is_blocked else Phase.READY
-    task = msgspec.structs.replace(task, place=store.next_place, phase=phase)
+    task = msgspec.structs.replace(task, position=store.next_position, phase=phase)
     store.add(task, call)
     return task
 
@@ -315,7 +315,7 @@ def keep_failure(store: TaskStore, failure: FinalFailure, reason: str, now_ms: i
         return
     kept = msgspec.structs.replace(
         task,
-        place=store.next_place,
+        position=store.next_position,
         phase=Phase.FAILED,
         due_ms=now_ms,
         every_ms=0,

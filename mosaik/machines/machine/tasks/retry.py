@@ -34,5 +34,5 @@ class Retry(Exception):
 
 def with_jitter(delay_ms: int, task: TaskState) -> int:
     """Spread the retries of tasks that have failed together. A simulation can reproduce the result."""
-    share = Random(f"{task.place} {task.due_ms}").uniform(0, _JITTER)  # noqa: S311 - it is no secret
+    share = Random(f"{task.position} {task.due_ms}").uniform(0, _JITTER)  # noqa: S311 - it is no secret
     return ceil(delay_ms * (1 + share))

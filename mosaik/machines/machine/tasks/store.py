@@ -2,7 +2,7 @@
 
 Three collections hold them. One has the state of each task in the order of enqueueing, and finds it by id.
 One has the encoded calls, so that a change of state does not log the arguments again. The third is an index,
-whose places are a function of the states; see `_index_rows`.
+whose sort keys are a function of the states; see `_index_rows`.
 
 Two more hold the commands that tasks have returned and that wait for a retry, and the paused functions. Each
 collection is defined when it gets its first row.
@@ -56,11 +56,11 @@ _KEY_STARTED: Final = b"K"
 _KEY_REPLACED: Final = b"S"
 _NAME_FAILED: Final = b"F"
 _NAME_BLOCKED: Final = b"b"
-#: No UTF-8 text has this byte, so it ends one in a place.
+#: No UTF-8 text has this byte, so it ends one in a sort key.
 _END_OF_TEXT: Final = b"\xfe"
 #: It is above whatever may follow a prefix.
 _BEYOND: Final = b"\xff"
-#: The due time and the place, which follow the name of a ready task.
+#: The due time and the position, which follow the name of a ready task.
 _ORDER_BYTES: Final = 16
 
 #: A task whose last so many runs were lost is suspected of killing its process.
@@ -94,7 +94,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One task without its arguments. Times are log times.
 
     Attributes:
-        place: Its position in the order of enqueueing.
+        position: Its position in the order of enqueueing.
         due_ms: When it may start. While it runs, when it started, and once it has failed, when that was.
         first_due_ms: When it was first due.
         every_ms: The period, or 0.
@@ -113,7 +113,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
     id: str
-    place: int
+    position: int
     name: str
     phase: Phase
     due_ms: int
@@ -179,7 +179,7 @@ def _text(text: str) -> bytes:
 
 
 def _index_rows(task: TaskState | None) -> dict[bytes, int]:
-    """Return a task's places in the index, with the values there. Their key is its id."""
+    """Return a task's sort keys in the index, with the values there. Their key is its id."""
     if task is None:
         return {}
     name = _text(task.name)
@@ -207,7 +207,7 @@ def _index_rows(task: TaskState | None) -> dict[bytes, int]:
             part = _KEY_STARTED if task.runs else _KEY_UNSTARTED
             part = _KEY_REPLACED if task.is_replaced else part
             prefixes[part + name + _text(key)] = 0
-    return {prefix + task.place.to_bytes(8): value for prefix, value in prefixes.items()}
+    return {prefix + task.position.to_bytes(8): value for prefix, value in prefixes.items()}
 
 
 def has_had_tasks(rows: Rows) -> bool:
@@ -259,33 +259,33 @@ class TaskStore:
         return paused
 
     @property
-    def next_place(self) -> int:
+    def next_position(self) -> int:
         return int(self._collection(STATES).end(-1)) + 1 if self.count else 0
 
     def find(self, id: str) -> TaskState | None:
         states = self._collection(STATES)
-        if (place := states.find(id)) is None:
+        if (position := states.find(id)) is None:
             return None
-        row: Any = states.get(place)
+        row: Any = states.get(position)
         return _decode(row[1])
 
     def call_of(self, task: TaskState) -> bytes:
-        row: Any = self._collection(CALLS).get(task.place)
+        row: Any = self._collection(CALLS).get(task.position)
         return bytes(row[1])
 
     def command_of(self, task: TaskState) -> bytes:
         """Return the command that a task `has_returned`, or no bytes."""
-        row: Any = self._collection(_COMMANDS).get(task.place)
+        row: Any = self._collection(_COMMANDS).get(task.position)
         return b"" if row is None else bytes(row[1])
 
     def kept_commands(self) -> Iterator[tuple[TaskState, bytes]]:
         """Yield each task that `has_returned`, with its command."""
-        for places, _, commands in self._collection(_COMMANDS).scan():
-            for place, command in zip(places, commands, strict=True):
-                yield next(self.all(place)), bytes(command)
+        for positions, _, commands in self._collection(_COMMANDS).scan():
+            for position, command in zip(positions, commands, strict=True):
+                yield next(self.all(position)), bytes(command)
 
     def all(self, start: int = 0) -> Iterator[TaskState]:
-        """Yield the tasks in the order of enqueueing, from a place on."""
+        """Yield the tasks in the order of enqueueing, from a position on."""
         for _, _, states in self._collection(STATES).scan(start):
             yield from map(_decode, states)
 
@@ -306,12 +306,12 @@ class TaskStore:
         part, start = _SUSPECT_READY if suspect else _READY, b""
         firsts: list[tuple[bytes, str]] = []
         while columns := next(self._scan(part, start), None):
-            places, ids, _ = columns
+            sort_keys, ids, _ = columns
             at = 0
-            while at < len(places):
-                start = places[at][1:-_ORDER_BYTES] + _BEYOND
-                firsts.append((places[at][-_ORDER_BYTES:], ids[at]))
-                at = bisect_left(places, part + start, at)
+            while at < len(sort_keys):
+                start = sort_keys[at][1:-_ORDER_BYTES] + _BEYOND
+                firsts.append((sort_keys[at][-_ORDER_BYTES:], ids[at]))
+                at = bisect_left(sort_keys, part + start, at)
         return filter(None, (self.find(id) for _, id in sorted(firsts)))
 
     def count_waiting(self, name: str) -> int:
@@ -363,20 +363,20 @@ class TaskStore:
     # -- writes -------------------------------------------------------------------------------------
 
     def add(self, task: TaskState, call: bytes) -> None:
-        self._put(CALLS, task.place, None, call)
-        self._put(STATES, task.place, task.id, _encode(task))
+        self._put(CALLS, task.position, None, call)
+        self._put(STATES, task.position, task.id, _encode(task))
         self._reindex(task.id, None, task)
 
     def update(self, task: TaskState, **fields: Any) -> TaskState:
-        """Change any fields of a stored task but its id and place, and return the result."""
+        """Change any fields of a stored task but its id and position, and return the result."""
         new = msgspec.structs.replace(task, **fields)
-        self._put(STATES, task.place, task.id, _encode(new))
+        self._put(STATES, task.position, task.id, _encode(new))
         self._reindex(task.id, task, new)
         return new
 
     def keep_command(self, task: TaskState, command: bytes) -> TaskState:
         """Store the command that a task has returned. Its failures are counted anew."""
-        self._put(_COMMANDS, task.place, None, command)
+        self._put(_COMMANDS, task.position, None, command)
         return self.update(task, has_returned=True, failures=0)
 
     def pause(self, name: str, reason: Pause) -> None:
@@ -387,9 +387,9 @@ class TaskStore:
 
     def remove(self, task: TaskState) -> None:
         if task.has_returned:
-            self._delete(_COMMANDS, task.place)
-        self._delete(CALLS, task.place)
-        self._delete(STATES, task.place)
+            self._delete(_COMMANDS, task.position)
+        self._delete(CALLS, task.position)
+        self._delete(STATES, task.position)
         self._reindex(task.id, task, None)
 
     def set_held(self, *, is_held: bool) -> None:
@@ -410,28 +410,30 @@ class TaskStore:
     def _reindex(self, id: str, old: TaskState | None, new: TaskState | None) -> None:
         before = _index_rows(old)
         after = _index_rows(new)
-        for place in before:
-            if place not in after:
-                self._delete(_INDEX, place)
-        for place, value in after.items():
-            if before.get(place) != value:
-                self._put(_INDEX, place, id, value)
+        for sort_key in before:
+            if sort_key not in after:
+                self._delete(_INDEX, sort_key)
+        for sort_key, value in after.items():
+            if before.get(sort_key) != value:
+                self._put(_INDEX, sort_key, id, value)
 
     def _change_head(self, change: Change, reversal: Change) -> None:
         self._rows.apply([change])
         self.changes.append(change)
         self._reversals.append(reversal)
 
-    def _put(self, name: str, place: int | bytes, key: str | None, value: int | bytes) -> None:
+    def _put(self, name: str, sort_key: int | bytes, key: str | None, value: int | bytes) -> None:
         if name not in self._rows.heads:
             kind = INDEXED if name == STATES else SORTED
             self._change_head((DEFINE, name, kind, None), (DROP, name))
-        old = self._rows.collections[name].put(place, key, value)
-        self.changes.append((PUT, name, place, key, value))
-        self._reversals.append((DELETE, name, place) if old is None else (PUT, name, place, *old))
+        old = self._rows.collections[name].put(sort_key, key, value)
+        self.changes.append((PUT, name, sort_key, key, value))
+        self._reversals.append(
+            (DELETE, name, sort_key) if old is None else (PUT, name, sort_key, *old)
+        )
 
-    def _delete(self, name: str, place: int | bytes) -> None:
-        old = self._rows.collections[name].delete(place)
+    def _delete(self, name: str, sort_key: int | bytes) -> None:
+        old = self._rows.collections[name].delete(sort_key)
         assert old is not None
-        self.changes.append((DELETE, name, place))
-        self._reversals.append((PUT, name, place, *old))
+        self.changes.append((DELETE, name, sort_key))
+        self._reversals.append((PUT, name, sort_key, *old))

@@ -23,10 +23,10 @@ class CheckedElements(Elements):
         self.require_fit((cell, UNSAVED))
         return super().key(cell)
 
-    def value(self, place: Any, cell: Cell) -> Any:
-        if place not in self._objects:
+    def value(self, sort_key: Any, cell: Cell) -> Any:
+        if sort_key not in self._objects:
             self.require_fit((UNSAVED, cell))
-        return super().value(place, cell)
+        return super().value(sort_key, cell)
 
     def _with_rows(self, rows: Collection) -> Elements:
         copy = CheckedElements(self.access, self.where, self.empty, rows, None)
@@ -37,9 +37,9 @@ class CheckedElements(Elements):
         self, what: int, leaves: Iterator[Columns], on_resize: str, resizes: int
     ) -> Iterator[Iterator[Any]]:
         """Read row by row, because the shortcuts for whole leaves would skip the check."""
-        for places, cells, stored in leaves:
+        for sort_keys, cells, stored in leaves:
             self.access.check()
-            keys, values = map(self.key, cells), map(self.value, places, stored)
+            keys, values = map(self.key, cells), map(self.value, sort_keys, stored)
             yield (
                 keys
                 if what == KEYS

@@ -24,11 +24,11 @@ class ConvertedElements(CheckedElements):
         self.require_fit((cell, UNSAVED))
         return Elements.key(self, self.convert_key(cell))
 
-    def value(self, place: Any, cell: Cell) -> Any:
-        if place in self._objects:
-            return Elements.value(self, place, UNSAVED)
+    def value(self, sort_key: Any, cell: Cell) -> Any:
+        if sort_key in self._objects:
+            return Elements.value(self, sort_key, UNSAVED)
         self.require_fit((UNSAVED, cell))
-        return Elements.value(self, place, self.convert_value(cell))
+        return Elements.value(self, sort_key, self.convert_value(cell))
 
     def _with_rows(self, rows: Collection) -> Elements:
         copy = ConvertedElements(self.access, self.where, self.empty, rows, None)
@@ -61,9 +61,11 @@ class UnsortedTableView(DictView):
         return keys
 
     def _find(self, key: Any) -> Any:
-        place, key_type = super()._find(key), self._elements.key_type
+        sort_key, key_type = super()._find(key), self._elements.key_type
         return (
-            place if place is not None or key_type is None else super()._find(key_type.bound(key))
+            sort_key
+            if sort_key is not None or key_type is None
+            else super()._find(key_type.bound(key))
         )
 
     def _add(self, key: Any, value: Any) -> None:

@@ -32,7 +32,7 @@ class DequeView(ContainerView, MutableSequence[Any]):
     def __reversed__(self) -> Iterator[Any]:
         return self._elements.iterate(VALUES, True, _MUTATED)
 
-    def _place(self, index: Any) -> int:
+    def _sort_key(self, index: Any) -> int:
         self._elements.access.check()
         at = operator.index(index)
         if not -len(self) <= at < len(self):
@@ -40,20 +40,20 @@ class DequeView(ContainerView, MutableSequence[Any]):
         return int(self._elements.rows.end(0)) + at % len(self)
 
     def __getitem__(self, index: Any) -> Any:
-        return self._elements.get(self._place(index))
+        return self._elements.get(self._sort_key(index))
 
     def __setitem__(self, index: Any, value: Any) -> None:
-        self._elements.put(self._place(index), None, value)
+        self._elements.put(self._sort_key(index), None, value)
 
     def __delitem__(self, index: Any) -> None:
-        place, first, last = self._place(index), self._place(0), self._place(-1)
-        self._elements.delete(place)
-        self._move_gap(place, first if place - first < last - place else last)
+        sort_key, first, last = self._sort_key(index), self._sort_key(0), self._sort_key(-1)
+        self._elements.delete(sort_key)
+        self._move_gap(sort_key, first if sort_key - first < last - sort_key else last)
 
     def _move_gap(self, gap: int, to: int) -> None:
         step = 1 if gap < to else -1
-        for place in range(gap, to, step):
-            self._elements.move(place + step, place)
+        for sort_key in range(gap, to, step):
+            self._elements.move(sort_key + step, sort_key)
 
     def insert(self, index: int, value: Any) -> None:
         if len(self) == self.maxlen:
@@ -61,9 +61,9 @@ class DequeView(ContainerView, MutableSequence[Any]):
         at = slice(operator.index(index)).indices(len(self))[1]
         is_left = at < len(self) - at
         gap = self._elements.beyond(0 if is_left else -1)
-        place = gap + (at if is_left else at - len(self))
-        self._move_gap(gap, place)
-        self._elements.put(place, None, value)
+        sort_key = gap + (at if is_left else at - len(self))
+        self._move_gap(gap, sort_key)
+        self._elements.put(sort_key, None, value)
 
     def _push(self, side: int, value: Any) -> None:
         elements = self._elements
@@ -74,9 +74,9 @@ class DequeView(ContainerView, MutableSequence[Any]):
     def _pop(self, side: int) -> Any:
         if not self:
             raise IndexError("pop from an empty deque")
-        place = self._elements.rows.end(side)
-        value = self._elements.get(place)
-        self._elements.delete(place)
+        sort_key = self._elements.rows.end(side)
+        value = self._elements.get(sort_key)
+        self._elements.delete(sort_key)
         return value
 
     def append(self, value: Any) -> None:

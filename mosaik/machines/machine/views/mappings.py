@@ -1,6 +1,6 @@
 """The views of `dict`, its three subclasses, and `Table`.
 
-The places of a dict are serial numbers, which keep the order of insertion. Those of a table are its keys.
+The sort keys of a dict are serial numbers, which keep the order of insertion. Those of a table are its keys.
 """
 
 # The stubs of `operator` leave some of its functions untyped.
@@ -24,7 +24,12 @@ from mosaik.machines.machine.views.view import (
     reflected,
 )
 from mosaik.state_machine.values.key_type import KeyType
-from mosaik.state_machine.values.keys import MEMBER, place_of, require_same_key, table_place_of
+from mosaik.state_machine.values.keys import (
+    MEMBER,
+    require_same_key,
+    sort_key_of,
+    table_sort_key_of,
+)
 from mosaik.state_machine.values.table import Table
 
 _MISSING: Final[Any] = object()
@@ -79,37 +84,37 @@ class _MappingView(ContainerView, MutableMapping[Any, Any]):
         return self._find(key) is not None
 
     def __getitem__(self, key: Any) -> Any:
-        place = self._find(key)
-        return self.__missing__(key) if place is None else self._elements.get(place)
+        sort_key = self._find(key)
+        return self.__missing__(key) if sort_key is None else self._elements.get(sort_key)
 
     def get(self, key: Any, default: Any = None) -> Any:
-        place = self._find(key)
-        return default if place is None else self._elements.get(place)
+        sort_key = self._find(key)
+        return default if sort_key is None else self._elements.get(sort_key)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        if (place := self._find(key)) is None:
+        if (sort_key := self._find(key)) is None:
             self._add(key, value)
         else:
-            self._elements.put(place, self._elements.row(place)[0], value)
+            self._elements.put(sort_key, self._elements.row(sort_key)[0], value)
 
     def setdefault(self, key: Any, default: Any = None) -> Any:
-        if (place := self._find(key)) is not None:
-            return self._elements.get(place)
+        if (sort_key := self._find(key)) is not None:
+            return self._elements.get(sort_key)
         self._add(key, default)
         return default
 
     def __delitem__(self, key: Any) -> None:
-        if (place := self._find(key)) is None:
+        if (sort_key := self._find(key)) is None:
             raise KeyError(key)
-        self._elements.delete(place)
+        self._elements.delete(sort_key)
 
     def pop(self, key: Any, default: Any = _MISSING) -> Any:
-        if (place := self._find(key)) is None:
+        if (sort_key := self._find(key)) is None:
             if default is _MISSING:
                 raise KeyError(key)
             return default
-        value = self._elements.get(place)
-        self._elements.delete(place)
+        value = self._elements.get(sort_key)
+        self._elements.delete(sort_key)
         return value
 
     def popitem(self) -> tuple[Any, Any]:
@@ -119,9 +124,9 @@ class _MappingView(ContainerView, MutableMapping[Any, Any]):
         if not self:
             self.copy().popitem()  # raises the real error
         elements = self._elements
-        place = elements.rows.end(side)
-        item = elements.key(elements.row(place)[0]), elements.get(place)
-        elements.delete(place)
+        sort_key = elements.rows.end(side)
+        item = elements.key(elements.row(sort_key)[0]), elements.get(sort_key)
+        elements.delete(sort_key)
         return item
 
     def __iter__(self) -> Iterator[Any]:
@@ -150,7 +155,7 @@ class TableView(_MappingView, Table[Any, Any]):
 
     __slots__ = ("_elements",)
     stands_for = Table
-    _place_of = staticmethod(table_place_of)
+    _sort_key_of = staticmethod(table_sort_key_of)
     __init__: Any = object.__init__  # not that of `Table`
 
     @property
@@ -159,9 +164,9 @@ class TableView(_MappingView, Table[Any, Any]):
 
     def _find(self, key: Any) -> Any:
         """A stored key is found as it is, even if it has an earlier type, so that code can remove it."""
-        place, key_type = ContainerView._find(self, key), self._elements.key_type
-        if place is not None or key_type is None or key.__class__ in key_type.exact:
-            return place
+        sort_key, key_type = ContainerView._find(self, key), self._elements.key_type
+        if sort_key is not None or key_type is None or key.__class__ in key_type.exact:
+            return sort_key
         converted = key_type.bound(key)
         return None if converted is key else ContainerView._find(self, converted)
 
@@ -174,24 +179,24 @@ class TableView(_MappingView, Table[Any, Any]):
     def copy(self) -> Any:
         return Table[Any, Any].copy(self)
 
-    def _first_place(self, low: bytes, high: bytes) -> bytes | None:
-        place: bytes | None = self._elements.rows.first_place(low, high)
-        return place
+    def _first_sort_key(self, low: bytes, high: bytes) -> bytes | None:
+        sort_key: bytes | None = self._elements.rows.first_sort_key(low, high)
+        return sort_key
 
-    def _places(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
+    def _sort_keys(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
         elements = self._elements
-        for places, _, _ in elements.rows.scan(low, high, reverse=reverse) if low < high else ():
+        for sort_keys, _, _ in elements.rows.scan(low, high, reverse=reverse) if low < high else ():
             elements.access.check()
-            yield from places
+            yield from sort_keys
 
     def _estimate_between(self, low: bytes, high: bytes) -> int:
         return self._elements.rows.estimate_between(low, high)
 
-    def _delete_at(self, place: bytes) -> None:
-        self._elements.delete(place)
+    def _delete_at(self, sort_key: bytes) -> None:
+        self._elements.delete(sort_key)
 
-    def _key_at(self, place: bytes) -> Any:
-        return self._elements.key(self._elements.row(place)[0])
+    def _key_at(self, sort_key: bytes) -> Any:
+        return self._elements.key(self._elements.row(sort_key)[0])
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         return self._elements.iterate(ITEMS, reverse, "", low, high)
@@ -205,8 +210,8 @@ def _identity(key: Any) -> Cell:
     elif isinstance(key, int) or (isinstance(key, float) and key.is_integer()):
         plain = int(key)
     else:
-        return place_of(key)
-    return plain if is_own_cell(plain) else place_of(key)
+        return sort_key_of(key)
+    return plain if is_own_cell(plain) else sort_key_of(key)
 
 
 class DictView(_MappingView):
@@ -222,10 +227,10 @@ class DictView(_MappingView):
         elements.access.check()
         if (type(key) is str and key.isascii()) or (type(key) is int and key.bit_length() < 64):
             return elements.rows.find(key)
-        place = elements.rows.find(identity := _identity(key))
-        if place is not None and type(identity) is bytes and MEMBER in identity:
-            require_same_key(elements.key(elements.row(place)[0]), key)
-        return place
+        sort_key = elements.rows.find(identity := _identity(key))
+        if sort_key is not None and type(identity) is bytes and MEMBER in identity:
+            require_same_key(elements.key(elements.row(sort_key)[0]), key)
+        return sort_key
 
     def _add(self, key: Any, value: Any) -> None:
         elements, cell = self._elements, _identity(key)
@@ -267,10 +272,10 @@ class OrderedDictView(DictView):
 
     def move_to_end(self, key: Any, last: bool = True) -> None:
         elements, side = self._elements, -1 if last else 0
-        if (place := self._find(key)) is None:
+        if (sort_key := self._find(key)) is None:
             raise KeyError(key)
-        if place != elements.rows.end(side):
-            elements.move(place, elements.beyond(side))
+        if sort_key != elements.rows.end(side):
+            elements.move(sort_key, elements.beyond(side))
 
 
 class DefaultDictView(DictView):

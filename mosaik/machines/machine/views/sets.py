@@ -45,13 +45,13 @@ class SetView(ContainerView):
             self._add(item, None)
 
     def discard(self, item: Any, /) -> None:
-        if (place := self._find(item)) is not None:
-            self._elements.delete(place)
+        if (sort_key := self._find(item)) is not None:
+            self._elements.delete(sort_key)
 
     def remove(self, item: Any, /) -> None:
-        if (place := self._find(item)) is None:
+        if (sort_key := self._find(item)) is None:
             raise KeyError(item)
-        self._elements.delete(place)
+        self._elements.delete(sort_key)
 
     def pop(self) -> Any:
         for item in self:

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final
 
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import text_of
-from mosaik.state_machine.values.keys import MEMBER, place_of, require_same_key, stored_key
+from mosaik.state_machine.values.keys import MEMBER, require_same_key, sort_key_of, stored_key
 
 #: How code in C complains of a view. `json` names its `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(
@@ -93,7 +93,7 @@ def calling_frame() -> FrameType:
 
 
 class ContainerView:
-    """A container whose elements are rows. It `is_indexed` if a key does not determine its place.
+    """A container whose elements are rows. It `is_indexed` if a key does not determine its sort key.
 
     Code such as `dataclasses.asdict` calls `type(view)(items)`. That returns an instance of `stands_for`.
     """
@@ -101,7 +101,7 @@ class ContainerView:
     __slots__ = ()
     stands_for: ClassVar[Any]
     is_indexed: ClassVar[bool] = False
-    _place_of = staticmethod(place_of)
+    _sort_key_of = staticmethod(sort_key_of)
     _elements: Elements
 
     def __new__(cls, *arguments: Any, **named: Any) -> Any:
@@ -140,20 +140,20 @@ class ContainerView:
         self._elements.clear()
 
     def _find(self, key: Any) -> Any:
-        """Return the place of a key's row, or None."""
-        elements, place = self._elements, self._place_of(key)
+        """Return the sort key of a key's row, or None."""
+        elements, sort_key = self._elements, self._sort_key_of(key)
         elements.access.check()
-        if (row := elements.rows.get(place)) is None:
+        if (row := elements.rows.get(sort_key)) is None:
             return None
-        if MEMBER[0] in place:
+        if MEMBER[0] in sort_key:
             require_same_key(elements.key(row[0]), key)
-        return place
+        return sort_key
 
     def _add(self, key: Any, value: Any) -> None:
         """Add the row of a new key."""
-        elements, place = self._elements, self._place_of(key)
-        cell = elements.access.encode(stored_key(key, place), f"{elements.where}[key]")
-        elements.put(place, cell, value)
+        elements, sort_key = self._elements, self._sort_key_of(key)
+        cell = elements.access.encode(stored_key(key, sort_key), f"{elements.where}[key]")
+        elements.put(sort_key, cell, value)
 
 
 def view_of(cls: type[ContainerView], elements: Elements) -> Any:

@@ -123,7 +123,7 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "not refused",
     ),
     "a default that a command has used is dropped": (
-        edits(_without_unused, "field_mark(name) in marks", "False"),
+        edits(_without_unused, "field_flag(name) in flags", "False"),
         run_harness_chain,
         32,
         "has changed|too early|without a reason",

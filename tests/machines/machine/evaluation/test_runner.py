@@ -164,7 +164,7 @@ def migration_appears_only_when_committed() -> None:
 RULES: dict[Callable[[], None], Change] = {
     shared_object_names_both_rows: skips(Access.claim),
     hidden_time_limit_fails_the_command: edits(Runner.run, "budget.check()", "pass"),
-    failed_timer_is_postponed: edits(Runner.run, "(error))), fired", "(error)))"),
+    failed_timer_is_postponed: edits(Runner.run, "failure, fired)", "failure)"),
     reading_with_a_new_field_rewrites_no_row: edits(Access.save, "codec.has_converted", "False"),
     forced_change_of_a_failed_command_is_not_seen: edits(Elements.value, "access.is_query", "True"),
     scan_of_cached_records_shows_a_later_change: edits(

@@ -155,10 +155,10 @@ def test_entry_is_removed_although_its_time_has_moved(monkeypatch: pytest.Monkey
     harness: Any = MachineHarness(shop)
     for day in 1, 2:
         harness.execute(shop.run(f"self.orders['{day}'] = Order(datetime(2040, 1, {day}))"))
-    place_of = keys._moment
+    sort_key_of = keys._moment
 
     def under_new_rules(moment: datetime) -> bytes:
-        return place_of(moment + timedelta(days=1))
+        return sort_key_of(moment + timedelta(days=1))
 
     monkeypatch.setattr(keys, "_moment", under_new_rules)
     harness.execute(shop.run("del self.orders['1']"))

@@ -35,9 +35,15 @@ def pool(tmp_path: Path) -> PagePool:
 
 def change(random: Random, *all_rows: Rows, count: int = 40) -> None:
     for _ in range(count):
-        name, place = random.choice("si"), random.randrange(-200, 200)
-        put = PUT, name, place, str(place), random.randbytes(random.choice([1, 5, 20, 20, 900]))
-        chosen = random.choice([put, put, (DELETE, name, place)])
+        name, sort_key = random.choice("si"), random.randrange(-200, 200)
+        put = (
+            PUT,
+            name,
+            sort_key,
+            str(sort_key),
+            random.randbytes(random.choice([1, 5, 20, 20, 900])),
+        )
+        chosen = random.choice([put, put, (DELETE, name, sort_key)])
         for rows in all_rows:
             rows.apply([chosen])
 
@@ -52,8 +58,8 @@ def filled(pool: PagePool) -> tuple[Rows, Rows]:
 
 def contents(rows: Rows) -> Any:
     sizes = [*map(rows.size_of, sorted(rows.heads))]
-    places = [rows.collections["i"].find(str(each)) for each in range(-200, 200)]
-    return [*rows.snapshot()], sizes, places
+    sort_keys = [rows.collections["i"].find(str(each)) for each in range(-200, 200)]
+    return [*rows.snapshot()], sizes, sort_keys
 
 
 def test_forks_and_checkpoints_equal_rows_in_memory(pool: PagePool) -> None:
@@ -120,8 +126,8 @@ def test_copy_of_keys_and_search_for_changes_read_only_changed_pages(
     collection.put(7, "7", 0)
     fork = collection.fork()
     collection.put(7, "7", False)
-    for place in range(-200, 200):
-        collection.get(place)
+    for sort_key in range(-200, 200):
+        collection.get(sort_key)
     monkeypatch.setattr(pool.file, "read", read := Mock(wraps=pool.file.read))
     keys = collection.fork_keys()
     assert [*collection.changed_since(fork)] == [(7, "7", False)]
@@ -161,11 +167,11 @@ def test_threads_that_evict_the_pages_of_each_other_lose_no_write(pool: PagePool
 
 @pytest.mark.parametrize("step", [1, -1])
 def test_rows_that_outlive_their_neighbours_share_leaves(pool: PagePool, step: int) -> None:
-    places = range(3000)
+    sort_keys = range(3000)
     for rows, most in (Rows(), 2), (Rows(pool), 15):
-        rows.apply([(DEFINE, "s", SORTED, None), *((PUT, "s", it, None, it) for it in places)])
+        rows.apply([(DEFINE, "s", SORTED, None), *((PUT, "s", it, None, it) for it in sort_keys)])
         before = rows.fork()
-        rows.apply((DELETE, "s", it) for it in places[::step] if it % 50)
-        assert [it for it, _, _ in rows.collections["s"].after(None)] == [*places[::50]]
+        rows.apply((DELETE, "s", it) for it in sort_keys[::step] if it % 50)
+        assert [it for it, _, _ in rows.collections["s"].after(None)] == [*sort_keys[::50]]
         assert len([*rows.collections["s"].scan()]) <= most
-        assert [it for it, _, _ in before.collections["s"].after(None)] == [*places]
+        assert [it for it, _, _ in before.collections["s"].after(None)] == [*sort_keys]

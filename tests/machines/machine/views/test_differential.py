@@ -177,7 +177,7 @@ BUGS: Final[dict[str, Change]] = {
         Collection._share_with, "self._owner = object()", "pass"
     ),
     "a fork shares its index": edits(Collection._own_shard, "_NO_SHARD).copy()", "{})"),
-    "a moved key leaves the index": edits(Collection._unindex, "== place", "is not None"),
+    "a moved key leaves the index": edits(Collection._unindex, "== sort_key", "is not None"),
     "a query fills the applied defaultdict": edits(Elements.make_private, ".fork()", ""),
     "a loop misses a write ahead of it": edits(Elements._follow, "self._writes == writes", "True"),
 }

@@ -65,7 +65,7 @@ class KeyIndex:
         self._buckets[at] = self._buckets.get(at, b"") + entry
 
     def suggest(self, key: bytes, stop: int) -> list[int]:
-        """Return numbers, the newest first. They include those of all live records with this key."""
+        """Return numbers, the newest first. They include those of all live key entries with this key."""
         numbers: list[int] = []
         if not self._buckets:
             return numbers

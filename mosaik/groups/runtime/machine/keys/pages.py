@@ -52,7 +52,7 @@ _Row = TypeVar("_Row", bound=PageRow)
 
 
 class Page:
-    """The records or the results of the keys with the numbers from ``first`` to before ``stop``.
+    """The key entries or the results of the keys with the numbers from ``first`` to before ``stop``.
 
     Tables, captures and checkpoints share a page. Its room in the file is free when the last has let go.
 

@@ -5,7 +5,7 @@ Theory of operation
 Keys are numbered in log order, and appended to immutable `pages`. Those are in memory at first. A table that
 outgrows a threshold writes them to the replica's `PageFile`, if there is one.
 
-1. **Key pages decide.** A key's record has the hashes of key and command, the log time, the log index, and
+1. **Key pages decide.** A *key entry* has the hashes of key and command, the log time, the log index, and
    whether the command was rejected. A page that cannot be read raises, and never makes a key new.
 2. **Result pages decide nothing.** A purge or a budget drops them, and their keys stay; see `results`.
 3. **The index only suggests** numbers, and the key page confirms each; see `index`.
@@ -43,17 +43,17 @@ from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 from mosaik.primitives.session_header import KEY_SIZE, NO_SCOPE
 from mosaik.state_machine.values.result_codec import STAND_INS, stand_in_for
 
-#: The records in a key page. With encryption, they fill 16 KiB.
+#: The key entries in a key page. With encryption, they fill 16 KiB.
 PAGE_KEYS: Final = 408
 #: Both hashes, the log time, and four times the log index plus the position in `STAND_INS`.
-_RECORD: Final = struct.Struct(">24sQQ")
-_KEY_OF_RECORD: Final = struct.Struct(f">{KEY_SIZE}s{_RECORD.size - KEY_SIZE}x")
+_KEY_ENTRY: Final = struct.Struct(">24sQQ")
+_KEY_OF_ENTRY: Final = struct.Struct(f">{KEY_SIZE}s{_KEY_ENTRY.size - KEY_SIZE}x")
 _FREED_AT_ONCE: Final = 512
 _NEVER: Final = 1 << 64
 
 
 class FirstUse(NamedTuple):
-    """The record of a key. ``hashes`` is from `scoped_key`. ``number`` counts the table's keys.
+    """A decoded key entry. ``hashes`` is from `scoped_key`. ``number`` counts the table's keys.
 
     ``stand_in`` replaces a result that is gone, and tells whether the command was rejected.
     """
@@ -87,15 +87,15 @@ class _HeadRow(Struct, array_like=True, tag=8):
 
 
 class _KeyPageRow(PageRow, tag=10):
-    """The records of consecutive keys."""
+    """The key entries of consecutive keys."""
 
 
 class _TailRow(Struct, array_like=True, tag=9):
-    """The last row of a table: the records and the results that are in no page yet."""
+    """The last row of a table: the key entries and the results that are in no page yet."""
 
     last_ms: int
     last_index: int
-    records: bytes
+    key_entries: bytes
     results: list[bytes]
 
 
@@ -128,9 +128,9 @@ class KeyTable:
         self._index = KeyIndex()
         self._results = Results(self._store)
         self._pages: list[Page] = []
-        #: The records that follow the pages.
+        #: The key entries that follow the pages.
         self._open = bytearray()
-        #: The number of the first record, and that of the next key.
+        #: The number of the first key entry, and that of the next key.
         self._first = self._stop = 0
         self._last_ms = self.last_index = 0
         self.expires_after = _NEVER
@@ -183,9 +183,9 @@ class KeyTable:
         at = bisect_left(self._pages, number + 1, key=attrgetter("stop"))
         if at < len(self._pages):
             page = self._pages[at]
-            fields = _RECORD.unpack_from(page.read(), (number - page.first) * _RECORD.size)
+            fields = _KEY_ENTRY.unpack_from(page.read(), (number - page.first) * _KEY_ENTRY.size)
         else:
-            fields = _RECORD.unpack_from(self._open, (number - self._stop) * _RECORD.size)
+            fields = _KEY_ENTRY.unpack_from(self._open, (number - self._stop) * _KEY_ENTRY.size)
         hashes, time_ms, index = fields
         return FirstUse(hashes, time_ms, index >> 2, STAND_INS[index & 3], number)
 
@@ -220,14 +220,14 @@ class KeyTable:
 
     @property
     def page_bytes(self) -> int:
-        """The bytes of all records and closed results, in memory or in the file."""
-        return (self._stop - self._first) * _RECORD.size + self._results.size
+        """The bytes of all key entries and closed results, in memory or in the file."""
+        return (self._stop - self._first) * _KEY_ENTRY.size + self._results.size
 
     def _append(self, use: FirstUse, result: bytes) -> None:
         hashes, time_ms, index, stand_in, number = use
         results = self._results
         self._index.add(hashes[:KEY_SIZE], number)
-        self._open += _RECORD.pack(hashes, time_ms, index << 2 | STAND_INS.index(stand_in))
+        self._open += _KEY_ENTRY.pack(hashes, time_ms, index << 2 | STAND_INS.index(stand_in))
         self._stop += 1
         self._last_ms, self.last_index = time_ms, index
         if self.expires_after == _NEVER:
@@ -237,7 +237,7 @@ class KeyTable:
         results.add(result, time_ms)
         if results.is_open_full:
             results.add_page(self._new_page(results.close()))
-        if (count := len(self._open) // _RECORD.size) >= PAGE_KEYS:
+        if (count := len(self._open) // _KEY_ENTRY.size) >= PAGE_KEYS:
             row = _KeyPageRow(self._stop - count, self._stop, time_ms, bytes(self._open))
             self._pages.append(self._new_page(row))
             self._open.clear()
@@ -371,30 +371,30 @@ class KeyTable:
         if pins is not None:
             self._stop = row.stop
         else:
-            self._index_records(row.data)
+            self._index_entries(row.data)
         if (row.first, row.stop) != (first, self._stop):
             raise CodecError(f"its page of idempotency keys from number {first} is missing")
         self._pages.append(page)
 
     def _load_tail(self, row: _TailRow, pins: list[object] | None) -> None:
-        self._open += row.records
+        self._open += row.key_entries
         if pins is not None:
-            self._stop += len(row.records) // _RECORD.size
+            self._stop += len(row.key_entries) // _KEY_ENTRY.size
         else:
-            self._index_records(row.records)
+            self._index_entries(row.key_entries)
         self._last_ms, self.last_index = row.last_ms, row.last_index
         self._results.stop = self._stop - len(row.results)
         for result in row.results:
             self._results.add(result, row.last_ms)
         self.expires_after = -1  # The limits may not be known yet.
 
-    def _index_records(self, records: bytes) -> None:
-        if len(records) % _RECORD.size:
-            raise CodecError(f"its page of idempotency keys has {len(records)} bytes")
+    def _index_entries(self, key_entries: bytes) -> None:
+        if len(key_entries) % _KEY_ENTRY.size:
+            raise CodecError(f"its page of idempotency keys has {len(key_entries)} bytes")
         add = self._index.add
-        for number, (key,) in enumerate(_KEY_OF_RECORD.iter_unpack(records), self._stop):
+        for number, (key,) in enumerate(_KEY_OF_ENTRY.iter_unpack(key_entries), self._stop):
             add(key, number)
-        self._stop += len(records) // _RECORD.size
+        self._stop += len(key_entries) // _KEY_ENTRY.size
 
 
 class KeysAhead(KeyTable):

@@ -196,7 +196,7 @@ class Tip(Executor):
             return _without_changes(CommandStatus.FAILED, encoded)._replace(error=error)
         except CodecError as error:  # A validator may have changed its mind since the submission.
             failure = CommandFailed(f"CodecError: {text_of(error)}")
-            self._runner.site_of(error, context).mark(failure)
+            self._runner.site_of(error, context).annotate(failure)
             self._on_failed(context.cursor.index, payload, error)
             return _without_changes(CommandStatus.FAILED, self._sessions.codec.encode(failure))
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:

@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-A timer or task of a traced command has a row with the same place and key in a second collection. The leader
-derives the changes of these rows from a command's effects, once the outcome is decided, and adds them if the
-entry has room. So they count towards no limit of the application. They are ordinary changes, which every
-member applies. A collection is dropped with its last row.
+A timer or task of a traced command has a row with the same sort key and key in a second collection. The
+leader derives the changes of these rows from a command's effects, once the outcome is decided, and adds them
+if the entry has room. So they count towards no limit of the application. They are ordinary changes, which
+every member applies. A collection is dropped with its last row.
 
 A row outlives its owner if a migration removes that, or if the entry has no room for the change. It is
 removed when it has become the first.
@@ -36,16 +36,16 @@ class Cause(NamedTuple):
     depth: int = 0
 
 
-def _row(rows: Rows, name: str, place: object) -> tuple[Any, Any]:
+def _row(rows: Rows, name: str, sort_key: object) -> tuple[Any, Any]:
     collection = rows.collections.get(name)
-    row = None if collection is None else collection.get(place)
+    row = None if collection is None else collection.get(sort_key)
     return row or (None, None)
 
 
-def stored_cause(rows: Rows, name: str, place: object) -> Cause:
-    """Return the cause of the timer or task at a place. Its context is empty if it is not traced."""
-    key, value = _row(rows, name, place)
-    if key is None or key != _row(rows, _OWNERS[name][0], place)[0]:
+def stored_cause(rows: Rows, name: str, sort_key: object) -> Cause:
+    """Return the cause of the timer or task at a sort key. Its context is empty if it is not traced."""
+    key, value = _row(rows, name, sort_key)
+    if key is None or key != _row(rows, _OWNERS[name][0], sort_key)[0]:
         return Cause()
     return Cause(value[1:], value[0])
 
@@ -58,31 +58,31 @@ def trace_changes(
     ``cause_of`` gets the key of a new timer, or the id of a new task.
     """
     owners, watched = _OWNERS[name]
-    places = {it[2]: None for it in applied if it[0] in (PUT, DELETE) and it[1] == watched}
-    if not places:
+    sort_keys = {it[2]: None for it in applied if it[0] in (PUT, DELETE) and it[1] == watched}
+    if not sort_keys:
         return []
     traces = rows.collections.get(name)
-    removed = {it: row for it in places if (row := _row(rows, name, it))[0] is not None}
+    removed = {it: row for it in sort_keys if (row := _row(rows, name, it))[0] is not None}
     # The retry of a failed task moves it. A timer with the same key is a new one.
     moved = dict(removed.values()) if name == TASK_TRACES else {}
     size = 0 if traces is None else traces.length + _OVERHEAD * traces.count
     added: list[Change] = []
-    for place in places:
-        if (key := _row(rows, owners, place)[0]) is None:
+    for sort_key in sort_keys:
+        if (key := _row(rows, owners, sort_key)[0]) is None:
             continue
         if key in moved:
-            added.append((PUT, name, place, key, moved[key]))
+            added.append((PUT, name, sort_key, key, moved[key]))
         elif size < MAX_TRACE_BYTES and len(added) < _PER_COMMAND:
             context, depth = cause_of(key)
             if context:
-                added.append((PUT, name, place, key, depth.to_bytes(1) + context))
+                added.append((PUT, name, sort_key, key, depth.to_bytes(1) + context))
     if traces is None:
         return [(DEFINE, name, SORTED, None), *added] if added else []
     obsolete = {*removed}
-    for place in next((it[0][:_PER_COMMAND] for it in traces.scan()), ()):
-        if stored_cause(rows, name, place).context:
+    for sort_key in next((it[0][:_PER_COMMAND] for it in traces.scan()), ()):
+        if stored_cause(rows, name, sort_key).context:
             break
-        obsolete.add(place)
+        obsolete.add(sort_key)
     if len(obsolete) == traces.count and not added:
         return [(DROP, name)]
-    return [*((DELETE, name, place) for place in sorted(obsolete)), *added]
+    return [*((DELETE, name, sort_key) for sort_key in sorted(obsolete)), *added]

@@ -9,7 +9,7 @@ import msgspec
 
 from mosaik._util.spans import Span
 from mosaik.groups.tracing import TraceTable
-from mosaik.machines.machine.declarations.schedule import FireTimer, first_timer, place_of
+from mosaik.machines.machine.declarations.schedule import FireTimer, first_timer, sort_key_of
 from mosaik.machines.machine.evaluation.effects import encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated
 from mosaik.machines.machine.evaluation.task_execution import Execution
@@ -74,14 +74,14 @@ def _find_cause(
     if name == _TIMER:
         key, timer = msgspec.msgpack.decode(payload, type=FireTimer).key, first_timer(rows)
         if timer is not None and timer.key == key and timer.due_ms <= now_ms:
-            cause = stored_cause(rows, TIMER_TRACES, place_of(timer))
+            cause = stored_cause(rows, TIMER_TRACES, sort_key_of(timer))
             return f"timer {name_in(timer.command)}", cause
     elif name == _FINISH:
         finish = msgspec.msgpack.decode(payload, type=FinishRun)
         context = table.take((finish.id, finish.run))
         task = find_run(TaskStore(rows), finish.id, finish.run)
         if task is not None and finish.command:
-            cause = stored_cause(rows, TASK_TRACES, task.place)
+            cause = stored_cause(rows, TASK_TRACES, task.position)
             return f"command {name_in(finish.command)}", Cause(
                 context or cause.context, cause.depth
             )
@@ -114,7 +114,7 @@ def _send(rows: Rows, cause: Cause, id: str) -> Cause:
 def start_traced(execution: Execution, table: TraceTable, rows: Rows) -> None:
     """Start a run, in the trace of its task if that has one."""
     task = execution.task
-    if not (parent := stored_cause(rows, TASK_TRACES, task.place).context):
+    if not (parent := stored_cause(rows, TASK_TRACES, task.position).context):
         execution.start()
         return
     span = Span(f"process {task.name}", "CONSUMER", _messaging("process", task), parent)
