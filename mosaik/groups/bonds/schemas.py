@@ -116,7 +116,7 @@ class SchemaCheck:
     def schema(self, version: int) -> Schema:
         return self._schemas[version - 1]
 
-    def spec(
+    def record(
         self, peer: PeerId, theirs: MachineInfo, version: int, schema: Schema
     ) -> GroupMismatch:
         """Remember that a peer has another schema for ``version``, and return the error."""

@@ -14,7 +14,7 @@ from mosaik.encoding.renaming import stored_key
 from mosaik.encoding.schema import Marks, may_be_absent, order_in_union, steps_into
 from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.type_info import (
-    RecordNode,
+    Record,
     added_fields,
     children_of,
     class_of,
@@ -65,7 +65,7 @@ class WireDescriber:
                 enums[self._enum(member.cls)] = ""
             elif isinstance(member, inspect.LiteralType):
                 labels += constants_of(member, later)
-            elif not isinstance(member, RecordNode):
+            elif not isinstance(member, Record):
                 labels.append(label_of(member))
                 for step, child in zip(steps_into(member), children_of(member), strict=False):
                     items[str(step)] = short_slot(self._slot(child))
@@ -84,7 +84,7 @@ class WireDescriber:
             self.forms[tag] = [Form(values=values, is_flag=issubclass(cls, Flag))]
         return tag
 
-    def _nested(self, part: RecordNode) -> Nested:
+    def _nested(self, part: Record) -> Nested:
         cls = class_of(part)
         name, key = self._tag_of(cls), (cls, getattr(part.cls, "__arguments__", get_args(part.cls)))
         if key not in self._numbers:
@@ -97,7 +97,7 @@ class WireDescriber:
         tag_field = "tag" if part.array_like else part.tag_field or ""
         return Nested(name, self._numbers[key], tag_field, part.tag)
 
-    def _fields(self, part: RecordNode) -> dict[str, ShortSlot]:
+    def _fields(self, part: Record) -> dict[str, ShortSlot]:
         described = dict(self._described_fields(part))
         keys = {name: key for key, (name, _) in described.items()}
         slots = {key: slot for key, (_, slot) in described.items()}
@@ -114,7 +114,7 @@ class WireDescriber:
             slots[keys[field.name]] = replace(slot, retired=Retirement(default, order))
         return {key: short_slot(slot) for key, slot in slots.items()}
 
-    def _described_fields(self, part: RecordNode) -> Iterator[tuple[str, tuple[str, Slot]]]:
+    def _described_fields(self, part: Record) -> Iterator[tuple[str, tuple[str, Slot]]]:
         """Yield the key of each field that the version has, with its name in the code and its slot."""
         added = added_fields(part)
         config = getattr(class_of(part), "__struct_config__", None)
