@@ -8,7 +8,7 @@ from mosaik.encoding.masking import Declared, Parts, masked
 from mosaik.encoding.text_classes import SECRET
 from mosaik.encoding.text_form import SECRET_LABEL
 from mosaik.schema.calls import tree
-from mosaik.schema.contents import Recorded
+from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import (
     Alternative,
     Attribute,
@@ -36,7 +36,7 @@ def _same(value: Any) -> Any:
 class Masks:
     """Masks the values that were written under one record."""
 
-    def __init__(self, recorded: Recorded) -> None:
+    def __init__(self, recorded: SpecContents) -> None:
         self._recorded = recorded
         self.schema: Final = recorded.schema or Schema()
         self._unions: dict[Type, Declared] = {}
