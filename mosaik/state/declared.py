@@ -119,7 +119,7 @@ class Masks:
             self._arguments[key] = _Sent(parts, records, self)
         return self._arguments[key]
 
-    def is_excluded(self, record: tree.Record, key: str) -> bool:
+    def is_excluded(self, record: tree.RecordNode, key: str) -> bool:
         cls = self._recorded.calls.classes.get(record.nested.name) if record.nested else None
         return cls is not None and cls.fields.get(key, Field()).is_excluded
 
@@ -209,7 +209,9 @@ class _Sent(Declared):
 
     has_secret = True
 
-    def __init__(self, parts: list[tree.Part], records: list[tree.Record], masks: Masks) -> None:
+    def __init__(
+        self, parts: list[tree.Part], records: list[tree.RecordNode], masks: Masks
+    ) -> None:
         self._parts = parts
         self._records = records
         self._masks = masks
