@@ -151,7 +151,7 @@ VALUES: Final[Mapping[str, Sequence[float]]] = {
     "The open files and sockets of the process": [],
     "The groups and collections of a node": [peer.MAX_GROUPS, peer.MAX_ENTRY_SIZE],
     "The revoked names of a group": [access.MAX_REVOKED],
-    "The name, role and prefixes of a credential": [credential.MAX_CLAIMS],
+    "The name, role, prefixes and allowed names of a credential": [credential.MAX_CLAIMS],
     "A ticket": [ticket.MAX_TICKET_SIZE, token.MAX_TOKEN],
     "The tickets of a node": [peer.MAX_TICKETS, peer.MAX_TICKETS_OF_CLASS],
     "The life of a ticket, a credential or a certificate": [],
