@@ -35,6 +35,7 @@ MosaikError
 │   ├── ResultUnavailable         the command was applied, but its result is no longer known
 │   ├── QueryOffline              the query timed out; retrying is safe
 │   ├── Compacted                 the events after a revision are no longer kept
+│   ├── PurgeIncomplete           the purge that a task called has not erased everything
 │   ├── LockUnavailable           the lock was not acquired in time
 │   ├── LeaseLost                 the lease has ended, or may have
 │   ├── VersionNotInForce         the request needs a newer machine version; it was not applied
@@ -106,6 +107,7 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "ProtocolViolation",
+    "PurgeIncomplete",
     "QueryOffline",
     "Rejected",
     "RejectionUnavailable",
@@ -457,6 +459,14 @@ class Compacted(GroupError):
     """The events after the requested revision are not in the history, so a watch cannot continue.
 
     Get the current revision, read the state again, and watch from that revision.
+    """
+
+
+class PurgeIncomplete(GroupError):
+    """The purge that a task has called is incomplete. The message says why, with the remedies.
+
+    Unless the task catches it, the task fails at once. Each retry would destroy the events again, and
+    rewrite every store.
     """
 
 

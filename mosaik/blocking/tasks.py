@@ -35,5 +35,5 @@ class TaskRun(Protocol):
 
     @property
     def group(self) -> ThreadGroup:
-        """The group on this node. It has `node_name`, and a `query` and an `execute` that block."""
+        """The group on this node. It has `node_name`, and a `query`, `execute` and `purge` that block."""
         ...

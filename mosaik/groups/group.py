@@ -27,6 +27,8 @@ from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.watchers import Part
+from mosaik.groups.runtime.port import PurgeWait
+from mosaik.groups.runtime.purge.from_task import purge_from_task
 from mosaik.groups.runtime.purge.progress import (
     PurgeReport,
     begin_purge,
@@ -797,9 +799,24 @@ class Group(Generic[C, Q, R]):
 class BorrowedGroup(Group[Any, Any, Any]):
     """The handle of a task. It neither keeps the group running nor closes it."""
 
-    def __init__(self, running: RunningGroup) -> None:
+    def __init__(self, running: RunningGroup, purge_wait: PurgeWait) -> None:
         super().__init__(running)
         running.handles.open -= 1
+        self._purge_wait = purge_wait
+
+    async def purge(self, *, backups: bool = False) -> PurgeReport:
+        self._require_open()
+        return await purge_from_task(self._running, self._purge_wait, backups=backups)
+
+    async def transfer_leadership(self, peer: PeerId | None = None) -> None:
+        self._require_open()
+        await transfer(self._running, peer, is_from_task=True)
+
+    async def leave(self, *, end_cluster: bool = False) -> None:
+        raise ConfigError(
+            "a task cannot make its node leave, because it would run again on each next leader; "
+            "call leave() outside a task"
+        )
 
     async def close(self) -> None:
         pass

@@ -170,6 +170,8 @@ async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
         task_commands.FinishRun("id", 1),
         task_commands.FailRun("id", 1, "", None),
         task_commands.HandOverRun("id", 1),
+        task_commands.ExtendLease(1, 1000),
+        task_commands.AwaitPurge("id", 1, None),
         task_commands.CancelTasks([]),
         task_commands.RetryTasks([]),
         task_commands.ReleaseTasks(),

@@ -58,15 +58,18 @@ async def remove(running: RunningGroup, peer: bytes) -> None:
     )
 
 
-async def transfer(running: RunningGroup, peer: bytes | None) -> None:
+async def transfer(
+    running: RunningGroup, peer: bytes | None, *, is_from_task: bool = False
+) -> None:
     """Transfer leadership to ``peer``, or to a voter of the core's choice."""
+    drain = running.task_drain
 
     def request(token: int) -> TransferLeadership:
         if peer is None:
             return running.port.transfer_to_best(token, pin=True)
         return TransferLeadership(token, peer, pin=True)
 
-    async with running.task_drain.before_transfer():
+    async with drain.keeping_runs() if is_from_task else drain.before_transfer():
         await _request_change(running, request, "transfer_leadership")
 
 

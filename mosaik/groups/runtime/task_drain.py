@@ -10,12 +10,14 @@ would be gone first. So a closing voter asks the others whether they are closing
 before, so of two such voters at least one sees the other. If no quorum would remain, it sends `DrainTasks`,
 and stays until each voter has replied. Followers get the message too, because one may be the next leader.
 
+A task may itself be waiting for the move, as in a purge. The runs then go on under a lease instead.
+
 All waits are limited. If one ends early, a task runs again, as after a crash.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Final
 
 from mosaik.groups.bonds.bond import Bond
@@ -54,6 +56,11 @@ class TaskDrain:
         with runner.holding_starts():
             await runner.wait_until_idle(self._grace)
             yield
+
+    def keeping_runs(self) -> AbstractAsyncContextManager[None]:
+        """Start no run within the block, and go on with the others even if the leadership moves in it."""
+        runner = self._host.leader.task_runner
+        return nullcontext() if runner is None else runner.leasing_runs()
 
     async def close(self) -> None:
         """Finish or hand over this node's runs."""

@@ -9,6 +9,7 @@ import msgspec
 
 from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.task_reports import TaskFilter
+from mosaik.groups.runtime.purge.progress import PurgeReport
 from mosaik.groups.runtime.tasks import check_cancel, check_filter, check_function, check_retry
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
@@ -139,3 +140,17 @@ class HarnessGroup:
 
     async def query(self, query: Any, consistency: object = None) -> Any:
         return self._query(query)
+
+    async def purge(self, *, backups: bool = False) -> PurgeReport:
+        """Report a complete purge. The harness has no members, and erases nothing."""
+        return PurgeReport(
+            index=0,
+            is_complete=True,
+            obstacles=(),
+            members=(),
+            outstanding=(),
+            unlisted=0,
+            remains=(),
+            has_quorum=True,
+            pauses_commands=False,
+        )

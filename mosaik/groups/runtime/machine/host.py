@@ -170,6 +170,8 @@ class MachineHost:
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
         self.applier.stop()
+        if (runner := self.leader.task_runner) is not None:
+            runner.stop()
         self._idle_expiry.stop()
         self.fitness.stop()
         self.watchers.stop(error)

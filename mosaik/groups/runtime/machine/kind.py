@@ -18,7 +18,7 @@ versions are the same for both kinds, and are not behind this interface.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, NamedTuple, Protocol
 
 from mosaik.consensus import Consensus, Submit
@@ -55,6 +55,14 @@ class TaskRunner(Protocol):
 
     def holding_starts(self) -> AbstractContextManager[None]:
         """Start no task within this block."""
+        ...
+
+    def leasing_runs(self) -> AbstractAsyncContextManager[None]:
+        """Start no task within this block, and go on with the runs if the leadership ends in it."""
+        ...
+
+    def stop(self) -> None:
+        """Cancel all runs, because the group has ended on this node."""
         ...
 
     async def wait_until_idle(self, timeout: float) -> None:

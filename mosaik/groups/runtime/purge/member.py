@@ -240,7 +240,7 @@ class Purger:
             if self._group.shipper is not None:
                 await self._group.shipper.release(index)
             leftovers = await self._replace_snapshots(replica, index)
-            async with self._group.task_drain.before_transfer():
+            async with self._group.task_drain.keeping_runs():
                 await self._hand_over()
                 await self._rebuild_pages(index)  # That ends the term of a sole voter too.
             await self._rewrite_store()

@@ -12,14 +12,14 @@ from typing import Any, Final
 
 from mosaik._util.spans import active_context
 from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
-from mosaik.errors import ConfigError, Rejected
+from mosaik.errors import ConfigError, MosaikError, PurgeIncomplete, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.processes.group_calls import GroupCalls
 from mosaik.machines.machine.processes.messages import (
     Call,
     GroupCall,
-    GroupReply,
     OtherRelease,
+    PurgeRequest,
     Raised,
     Returned,
 )
@@ -160,7 +160,12 @@ class Execution:
             current = codec.encode(self._runner.read_command(call))
             return Call(with_group(self._run, None), current, group.node_name, active_context())
 
-        async def answer(call: GroupCall) -> GroupReply:
+        async def answer(call: GroupCall | PurgeRequest) -> object:
+            if isinstance(call, PurgeRequest):
+                try:
+                    return await group.purge(backups=call.backups)
+                except MosaikError as error:
+                    return error
             return await self._group_calls.answer(call, group, self._new_spec)
 
         reply = await self._pool.run(self.task.name, make_call, answer)
@@ -205,7 +210,8 @@ class Execution:
             self.is_on_thread = False
 
     def _on_raised(self, error: BaseException) -> None:
-        self.stopped.set_result(self.failure(error, is_final=isinstance(error, Rejected)))
+        is_final = isinstance(error, Rejected | PurgeIncomplete)
+        self.stopped.set_result(self.failure(error, is_final=is_final))
 
     def _on_result(self, result: object) -> None:
         try:

@@ -20,7 +20,7 @@ from mosaik._system.signals import STOP_SIGNALS, reset_signals_after_fork
 from mosaik._util.application import module_files
 from mosaik._util.spans import enter_context
 from mosaik._util.validation import Seconds
-from mosaik.errors import GroupTerminated
+from mosaik.errors import GroupTerminated, MosaikError
 from mosaik.machines.machine.base import bare_machine
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.processes.group_calls import GroupCalls
@@ -33,6 +33,7 @@ from mosaik.machines.machine.processes.messages import (
     GroupCall,
     OtherRelease,
     Prepare,
+    PurgeRequest,
     Raised,
     Returned,
     encode,
@@ -103,23 +104,31 @@ class _Group:
     ) -> Any:
         return self._call(self._calls.encode_command(command, timeout, idempotency_key), command)
 
+    def purge(self, *, backups: bool = False) -> Any:
+        return self._call(PurgeRequest(bool(backups)), None)
+
     def detach(self) -> None:
         """Keep a thread that the function has left behind from taking the messages of the next run."""
         with self._turn:
             self._node = None
 
-    def _call(self, call: GroupCall, request: object) -> Any:
+    def _call(self, call: GroupCall | PurgeRequest, request: object) -> Any:
         with suppress(RuntimeError):  # No event loop is running.
             if (loop := asyncio.get_running_loop()) is self.loop:
                 return loop.run_in_executor(None, self._exchange, call, request)
         return self._exchange(call, request)
 
-    def _exchange(self, call: GroupCall, request: object) -> Any:
+    def _exchange(self, call: GroupCall | PurgeRequest, request: object) -> Any:
         with self._turn:
             if self._node is None:
                 raise GroupTerminated("the run has ended; use run.group before the task returns")
             self._node.send(call)
-            return self._calls.decode_reply(self._node.receive(), request)
+            reply = self._node.receive()
+            if isinstance(call, GroupCall):
+                return self._calls.decode_reply(reply, request)
+            if isinstance(reply, MosaikError):
+                raise reply
+            return reply
 
 
 def main() -> None:

@@ -46,7 +46,7 @@ class Prepare(NamedTuple):
 
 
 class Call(NamedTuple):
-    """A run. The child sends any number of `GroupCall`, and then `Returned` or `Raised`."""
+    """A run. The child sends any `GroupCall` and `PurgeRequest`, and then `Returned` or `Raised`."""
 
     run: TaskRun
     call: bytes
@@ -60,6 +60,12 @@ class GroupCall(NamedTuple):
     payload: bytes
     is_query: bool
     options: dict[str, Any]
+
+
+class PurgeRequest(NamedTuple):
+    """A call of ``run.group.purge``. The reply is the report, or a `MosaikError`."""
+
+    backups: bool
 
 
 class GroupReply(NamedTuple):

@@ -10,8 +10,8 @@ from mosaik.machines.machine.processes.handle import ChildProcess
 from mosaik.machines.machine.processes.messages import (
     Call,
     GroupCall,
-    GroupReply,
     OtherRelease,
+    PurgeRequest,
     Raised,
     Returned,
 )
@@ -52,7 +52,7 @@ class ProcessPool:
         self,
         name: str,
         make_call: Callable[[], Awaitable[Call]],
-        answer: Callable[[GroupCall], Awaitable[GroupReply]],
+        answer: Callable[[GroupCall | PurgeRequest], Awaitable[object]],
     ) -> Returned | Raised | OtherRelease:
         """Run a function. ``make_call`` is awaited once a child is ready. Cancelling kills that child."""
         assert self._definition.code_files is not None
@@ -65,9 +65,9 @@ class ProcessPool:
                     failure = await self._start(child)
                     if isinstance(failure, Raised | OtherRelease):
                         return failure
-                reply: Returned | Raised | OtherRelease | GroupCall
+                reply: Returned | Raised | OtherRelease | GroupCall | PurgeRequest
                 reply = await child.exchange(await make_call())
-                while isinstance(reply, GroupCall):
+                while isinstance(reply, GroupCall | PurgeRequest):
                     reply = await child.exchange(await answer(reply))
                 is_reusable = self._users > 0 and not isinstance(reply, OtherRelease)
                 return reply

@@ -12,7 +12,7 @@ from mosaik.errors import AdditionNotInForce, TimeLimitExceeded
 from mosaik.machines.machine.declarations.schedule import retry_delay_ms
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.cron import Cron
-from mosaik.machines.machine.tasks.store import FinalFailure, Pause, Phase, TaskStore
+from mosaik.machines.machine.tasks.store import FinalFailure, Pause, Phase, PurgeCall, TaskStore
 from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, describe_error
@@ -54,9 +54,10 @@ class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
             return 0
         lifecycle.set_periods(store, self.periods, now_ms)
         lifecycle.note_company(store)
-        orphans = [*islice((task for task in store.running() if task.term != term), BATCH)]
+        orphans = [*islice(lifecycle.orphans(store, term, now_ms), BATCH)]
         for count, task in enumerate(orphans, 1):
-            is_free = self.is_handover and task.term == term - 1
+            is_transfer = self.is_handover and task.term == term - 1
+            is_free = is_transfer and task.handovers < lifecycle.FREE_TRANSFERS
             lifecycle.interrupt(store, task, now_ms, is_lost=not is_free)
             if store.final_failure is not None:  # An entry has room for one `on_failure`.
                 return count
@@ -138,7 +139,8 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
         if task.phase is Phase.CANCELLING:
             lifecycle.finish(store, task, now_ms)
         else:
-            task = msgspec.structs.replace(task, is_in_doubt=task.is_in_doubt or self.is_in_doubt)
+            is_in_doubt = task.is_in_doubt or self.is_in_doubt
+            task = msgspec.structs.replace(task, is_in_doubt=is_in_doubt, purge_call=None)
             lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
         if self.has_returned:
             store.final_failure = None
@@ -158,7 +160,33 @@ class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
             return 0
-        lifecycle.interrupt(store, task, now_ms, is_lost=False, is_in_doubt=self.is_in_doubt)
+        is_lost = self.is_in_doubt and task.handovers >= lifecycle.FREE_STOPS
+        lifecycle.interrupt(store, task, now_ms, is_lost=is_lost, is_in_doubt=self.is_in_doubt)
+        return 1
+
+
+class ExtendLease(TaskCommand, frozen=True, tag="@extend_task_lease"):
+    """The runs of `term` may go on for `duration_ms`, whichever member leads."""
+
+    term: int
+    duration_ms: int
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        return int(lifecycle.extend_lease(store, self.term, now_ms + self.duration_ms))
+
+
+class AwaitPurge(TaskCommand, frozen=True, tag="@await_purge"):
+    """A run waits for a purge that begins after the log `index`. With None, it no longer does."""
+
+    id: str
+    run: int
+    index: int | None
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        if (task := lifecycle.find_run(store, self.id, self.run)) is None:
+            return 0
+        call = None if self.index is None else PurgeCall(self.run, self.index)
+        store.update(task, purge_call=call)
         return 1
 
 

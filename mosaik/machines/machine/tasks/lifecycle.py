@@ -21,6 +21,14 @@ Suspects run one at a time and alone, so only the guilty one loses a third run. 
 its function is paused. Any task may run for hours, so nothing waits for a suspect beyond a limit. A third run
 that was not alone thus proves nothing. It gets a fourth, for which other such suspects wait longer.
 
+**Free interruptions are limited**, because a task may move the leadership itself, in a way that no member can
+attribute to it. Beyond a number that no deployment reaches, they count as lost runs.
+
+**A lease lets runs outlive their term.** A leader logs one before a move that a task may be waiting for,
+such as its turn in a purge. It goes on with those runs as a follower, and renews the lease until they have
+ended. Later leaders interrupt them only once it has expired. A lease merely avoids repeats: safety rests on
+the outcome naming its run.
+
 **A queue** has one task that is ready or running: the earliest. The others are blocked until it has finished
 or failed. **A periodic task** always has one occurrence, whose end enqueues the next with a new id.
 """
@@ -62,6 +70,13 @@ _LOST: Final = (
     "RunLost: the leader vanished during {} runs in a row. The task may kill its process, or block "
     "the event loop"
 )
+_HANDED_OVER: Final = (
+    "RunLost: the leadership moved during {} runs. The task may move it itself, or take longer than "
+    "task_grace_period"
+)
+#: The handovers of a task after which a further transfer, or a further stop, counts as a lost run.
+FREE_TRANSFERS: Final = 10
+FREE_STOPS: Final = 100
 
 
 class Enqueue(NamedTuple):
@@ -342,7 +357,11 @@ def interrupt(
 ) -> None:
     """End a run whose leader is gone, or has given it up. Unless `is_in_doubt`, it has had no effect."""
     lost_runs = task.lost_runs + is_lost
-    task = msgspec.structs.replace(task, is_in_doubt=task.is_in_doubt or is_in_doubt)
+    task = msgspec.structs.replace(
+        task,
+        is_in_doubt=task.is_in_doubt or is_in_doubt,
+        handovers=task.handovers + (is_in_doubt and not is_lost),
+    )
     if task.phase is Phase.CANCELLING:
         finish(store, task, now_ms)
     elif lost_runs < SUSPECT_RUNS:
@@ -353,8 +372,26 @@ def interrupt(
         store.update(task, phase=Phase.READY, due_ms=due_ms, lost_runs=lost_runs)
     else:
         error = _LOST.format(lost_runs)
+        if task.handovers >= FREE_TRANSFERS:
+            error = _HANDED_OVER.format(task.handovers + lost_runs)
         _give_up(store, task, now_ms, error, None, failures=task.failures, lost_runs=lost_runs)
         store.pause(task.name, Pause.CRASHES)
+
+
+def orphans(store: TaskStore, term: int, now_ms: int) -> Iterator[TaskState]:
+    """Yield the tasks whose runs belong to an earlier term, and have no valid lease."""
+    leases = store.leases()
+    return (it for it in store.running() if it.term != term and leases.get(it.term, 0) <= now_ms)
+
+
+def extend_lease(store: TaskStore, term: int, expiry_ms: int) -> bool:
+    """Let the runs of a term go on, and remove the leases without runs. Return False if it has none."""
+    terms = {task.term for task in store.running()}
+    for unused in sorted(store.leases().keys() - terms):
+        store.remove_lease(unused)
+    if term in terms:
+        store.set_lease(term, expiry_ms)
+    return term in terms
 
 
 def note_company(store: TaskStore) -> None:
@@ -376,9 +413,10 @@ def retry(store: TaskStore, task: TaskState, now_ms: int) -> None:
     """Give a failed task all its attempts again. It has left its queue, so it goes to the end."""
     call, command = store.call_of(task), store.command_of(task)
     store.remove(task)
-    task = _append(
-        store, msgspec.structs.replace(task, due_ms=now_ms, failures=0, lost_runs=0), call
+    fresh = msgspec.structs.replace(
+        task, due_ms=now_ms, failures=0, lost_runs=0, handovers=0, purge_call=None
     )
+    task = _append(store, fresh, call)
     if task.has_returned:
         store.keep_command(task, command)
 

@@ -14,7 +14,7 @@ from mosaik.primitives.idempotency_key import IdempotencyKey
 
 if TYPE_CHECKING:
     from mosaik._util.validation import Seconds
-    from mosaik.groups import Consistency, Group
+    from mosaik.groups import Consistency, Group, PurgeReport
     from mosaik.primitives.position import Applied
     from mosaik.state_machine.protocol.calls import Command, Query
 
@@ -61,9 +61,12 @@ class TaskRun:
     def group(self) -> Group[Any, Any, Any]:
         """The group on this node, for example to query the state. Closing it has no effect.
 
-        In a plain function, it has `query` and `execute`, which block and need no ``await``. Annotate the
-        run as `mosaik.blocking.TaskRun` to tell a type checker so. With ``process=True``, an ``async def``
-        has only those two as well, and awaits them.
+        In a plain function, it has `query`, `execute` and `purge`, which block and need no ``await``.
+        Annotate the run as `mosaik.blocking.TaskRun` to tell a type checker so. With ``process=True``, an
+        ``async def`` has only those three as well, and awaits them.
+
+        Here, `purge` raises `PurgeIncomplete` instead of returning an incomplete report, and does not
+        count towards the task's timeout. `leave` is refused.
         """
         if self._group is None:
             raise ConfigError("this TaskRun has no group; run the task through MachineHarness")
@@ -121,6 +124,10 @@ class ThreadGroup:
         return self._wait(
             lambda: self._group.execute(command, timeout=timeout, idempotency_key=idempotency_key)
         )
+
+    def purge(self, *, backups: bool = False) -> PurgeReport:
+        """Do `mosaik.Group.purge`, but raise `PurgeIncomplete` if the purge is incomplete."""
+        return self._wait(lambda: self._group.purge(backups=backups))
 
     def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
         # Not `run_coroutine_threadsafe`, whose lock gevent replaces with one that is not for threads.

@@ -4,8 +4,8 @@ Three collections hold them. One has the state of each task in the order of enqu
 One has the encoded calls, so that a change of state does not log the arguments again. The third is an index,
 whose sort keys are a function of the states; see `_index_rows`.
 
-Two more hold the commands that tasks have returned and that wait for a retry, and the paused functions. Each
-collection is defined when it gets its first row.
+Three more hold the commands that tasks have returned and that wait for a retry, the paused functions, and the
+leases of former leaders. Each collection is defined when it gets its first row.
 """
 
 from bisect import bisect_left
@@ -39,6 +39,7 @@ _INDEX: Final = "@task_index"
 _HELD: Final = "@tasks_held"
 _COMMANDS: Final = "@task_commands"
 _PAUSED: Final = "@tasks_paused"
+_LEASES: Final = "@task_leases"
 #: What a task counts for besides its cells.
 _OVERHEAD: Final = 256
 _NO_ROWS: Final = Collection(is_indexed=True)
@@ -90,6 +91,13 @@ class Pause(IntEnum):
     FULL = 2
 
 
+class PurgeCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A call of ``purge`` in this `run` has not returned. Any purge after the log `index` satisfies it."""
+
+    run: int
+    index: int
+
+
 class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One task without its arguments. Times are log times.
 
@@ -110,6 +118,8 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         is_in_doubt: A run has timed out or was interrupted, and may have had its effect.
         has_company: It is a suspect, and its last run was not alone.
         final_error: The error for an `on_failure` that has failed, or "". A further run only repeats that.
+        handovers: The runs that a stop or a transfer of the leadership has interrupted.
+        purge_call: Lets the next run join the purge for which an interrupted run was waiting.
     """
 
     id: str
@@ -133,6 +143,8 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_in_doubt: bool = False
     has_company: bool = False
     final_error: str = ""
+    handovers: int = 0
+    purge_call: PurgeCall | None = None
 
     @property
     def period(self) -> int | Cron:
@@ -222,6 +234,14 @@ def change_stamp(rows: Rows) -> object:
     return ref(states), states.writes, paused.writes, _HELD in rows.heads
 
 
+def data_stamp(rows: Rows) -> object:
+    """Return a value that stays equal only while nothing changes but the progress of tasks."""
+    progress = STATES, _INDEX, _LEASES
+    heads = {name: head for name, head in rows.heads.items() if name not in progress}
+    collections = {name: it for name, it in rows.collections.items() if name not in progress}
+    return heads, {name: (ref(it), it.writes) for name, it in collections.items()}
+
+
 class TaskStore:
     """Reads and writes the tasks in some rows. Write nothing while an iterator is in use.
 
@@ -257,6 +277,13 @@ class TaskStore:
         for _, names, reasons in self._collection(_PAUSED).scan():
             paused.update(zip(names, map(Pause, reasons), strict=True))
         return paused
+
+    def leases(self) -> dict[int, int]:
+        """Return by term the log time until which its runs may go on under later leaders."""
+        leases: dict[int, int] = {}
+        for terms, _, expiries in self._collection(_LEASES).scan():
+            leases.update(zip(terms, expiries, strict=True))
+        return leases
 
     @property
     def next_position(self) -> int:
@@ -384,6 +411,12 @@ class TaskStore:
 
     def resume(self, name: str) -> None:
         self._delete(_PAUSED, name.encode())
+
+    def set_lease(self, term: int, expiry_ms: int) -> None:
+        self._put(_LEASES, term, None, expiry_ms)
+
+    def remove_lease(self, term: int) -> None:
+        self._delete(_LEASES, term)
 
     def remove(self, task: TaskState) -> None:
         if task.has_returned:

@@ -44,6 +44,8 @@ def render(run: blocking.TaskRun, invoice: Invoice) -> Any:
 @task(process=True, attempts=2, backoff=1000)
 async def act(run: TaskRun, what: str) -> Any:
     assert await run.group.query(Studio.stored()) == []
+    if what == "purge":
+        return Studio.note(f"purged on {len((await run.group.purge()).members)} member")
     if what == "crash":
         os._exit(3)
     if what == "raise":

@@ -18,8 +18,10 @@ from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
     CancelTasks,
+    ExtendLease,
     FailRun,
     FinishRun,
+    HandOverRun,
     PauseTasks,
     RetryTasks,
     StartTasks,
@@ -139,6 +141,35 @@ def handover_is_free(log: Log) -> None:
         assert log.start() == ["a"]
         log.elect(is_handover=True)
     assert (log.tasks["a"].failures, log.tasks["a"].lost_runs) == (0, 0)
+
+
+def task_that_moves_each_leader_is_set_aside(log: Log) -> None:
+    log.append(Office.add("a"))
+    for _ in range(lifecycle.FREE_TRANSFERS + 5):
+        log.start(after=5)
+        log.elect(is_handover=True)
+    task = log.tasks["a"]
+    assert (task.phase, task.runs, task.failures) == (Phase.FAILED, lifecycle.FREE_TRANSFERS + 3, 0)
+    assert "the leadership moved during 13 runs" in task.error
+
+
+def task_that_stops_each_leader_is_set_aside(log: Log) -> None:
+    log.append(Office.add("a"))
+    for _ in range(lifecycle.FREE_STOPS + 5):
+        log.start(after=5)
+        log.append(HandOverRun(log.tasks["a"].id, log.tasks["a"].runs))
+    assert (log.tasks["a"].phase, log.tasks["a"].runs) == (Phase.FAILED, lifecycle.FREE_STOPS + 3)
+
+
+def run_outlives_its_term_until_its_lease_expires(log: Log) -> None:
+    log.append(Office.add("a"))
+    log.start()
+    log.append(ExtendLease(log.term, 1000))
+    log.elect(is_handover=True)
+    assert log.tasks["a"].is_running
+    log.time_ms += 1000
+    log.elect()
+    assert not log.tasks["a"].is_running
 
 
 def only_the_task_that_kills_leaders_is_set_aside(log: Log) -> None:
@@ -279,6 +310,9 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     task_is_kept_if_its_command_fails_but_not_if_that_is_rejected: skips(FinishRun.revert),
     id_is_not_reused_by_a_copy_of_the_state: edits(lifecycle.new_id, "uuid4()", "1"),
     handover_is_free: edits(AdoptTasks.apply, "not is_free", "True"),
+    task_that_moves_each_leader_is_set_aside: edits(AdoptTasks.apply, "task.handovers", "0"),
+    task_that_stops_each_leader_is_set_aside: edits(HandOverRun.apply, "task.handovers", "0"),
+    run_outlives_its_term_until_its_lease_expires: edits(lifecycle.orphans, "<= now_ms", "<= 0"),
     only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
     suspect_holds_up_other_tasks_for_a_limited_time: returns(TaskStore.running_suspect, None),
     suspects_of_one_crash_share_their_period_of_isolation: edits(

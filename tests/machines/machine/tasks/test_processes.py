@@ -145,6 +145,17 @@ async def test_child_continues_the_trace_and_ends_with_its_group(group: AnyGroup
 
 
 @pytest.mark.slow
+async def test_child_purges_the_group(tmp_path: Path) -> None:
+    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, forward_timeout=60)
+    async with Network("studio", data_dir=tmp_path) as network:
+        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
+        async with builder.with_state_machine(Studio()).with_log_storage("sqlite").join() as group:
+            await group.when().online()
+            await group.execute(Studio.order("purge"))
+            assert await notes_when_done(group) == ["purged on 1 member"]
+
+
+@pytest.mark.slow
 async def test_timeout_frees_the_only_slot_for_the_retry(group: AnyGroup) -> None:
     await group.execute(Studio.order("overrun"))
     while not (failed := await group.tasks.list(state="failed")):

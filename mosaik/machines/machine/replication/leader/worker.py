@@ -7,6 +7,9 @@ they lack: the end of earlier leaders' runs, and the start of due tasks. It call
 its term that appears in them, and proposes the outcome until the run disappears. Every applied entry and
 every due time wakes it, so nothing polls.
 
+Under a lease, runs go on after this node's term. Nothing wakes the worker of a follower, so it compares those
+runs with the rows after each renewal.
+
 A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
 and the status names it. `mosaik.groups.runtime.task_drain` has the wait before a stop or a transfer.
 """
@@ -15,8 +18,8 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -24,7 +27,7 @@ from typing import Any, Final
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus
 from mosaik.encoding.masking import masked_error
-from mosaik.errors import Offline, Rejected
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown, Rejected
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
@@ -38,19 +41,22 @@ from mosaik.machines.machine.replication.leader.start_pacer import StartPacer
 from mosaik.machines.machine.replication.leader.tracing import start_traced
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
+    AwaitPurge,
+    ExtendLease,
     FailRun,
     FinishRun,
     HandOverRun,
     StartTasks,
     TaskCommand,
 )
-from mosaik.machines.machine.tasks.lifecycle import changed_periods, next_start
+from mosaik.machines.machine.tasks.lifecycle import changed_periods, find_run, next_start, orphans
 from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.machines.machine.tasks.store import (
     Phase,
     TaskState,
     TaskStore,
     change_stamp,
+    data_stamp,
     has_had_tasks,
 )
 
@@ -65,6 +71,9 @@ _DELAY_REPORTED: Final = 300.0
 #: The first and the longest delay in seconds before an outcome is proposed again.
 _FIRST_RETRY: Final = 0.05
 _LONGEST_RETRY: Final = 5.0
+#: Seconds between two renewals of a lease, and its duration besides the time for two elections.
+_RENEWAL_INTERVAL: Final = 1.0
+_LEASE: Final = 8.0
 
 
 @dataclass(slots=True)
@@ -77,6 +86,13 @@ class _Run:
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_RETRY, _LONGEST_RETRY))
     #: True once its function may have been called.
     has_begun: bool = False
+    #: True once it has outlived its term.
+    is_leased: bool = False
+    #: The `data_stamp` at its start, while it may join the purge of the previous run.
+    stamp: object = None
+    #: Its calls of ``purge`` that have not returned, and the seconds of its timeout that they have left.
+    purge_calls: int = 0
+    time_left: float = 0.0
 
     def hand_over(self) -> HandOverRun:
         task = self.execution.task
@@ -125,14 +141,19 @@ class TaskWorker:
         self._delayed_at: Final[dict[str, float]] = {}
         self._pacer = StartPacer()
         self._holds = 0
-        #: Held from the first run of a term to the end of that term.
+        #: The blocks of `leasing_runs` that are open.
+        self._lease_blocks = 0
+        self._renewal: asyncio.Task[None] | None = None
+        #: At the leader, fires when the first lease of an earlier term may have expired.
+        self._lease_timer: asyncio.TimerHandle | None = None
+        #: Held from the first run of a term to the end of that term and of its runs.
         self._pool: ProcessPool | None = None
         self._waiting: Final = WaitingFunctions(runner.definition.code_files, self._on_free_slot)
         self._is_closing = False
         self._is_idle: Final = asyncio.Event()
 
     def follow_leadership(self) -> None:
-        """Cancel all runs if this node's term as the leader has ended."""
+        """Cancel the runs without a lease if this node's term as the leader has ended."""
         port = self._port
         leadership = port.leadership if port.view is not None and port.view.is_leader else None
         if leadership != self._leadership:
@@ -141,13 +162,23 @@ class TaskWorker:
             self._seen_index = 0
             self._seen_stamps = {}
             self._lull = None
-            for id in [*self._runs]:
-                self._forget(id)
-            self._is_idle.set()
+            for id, run in [*self._runs.items()]:
+                run.is_leased |= self._lease_blocks > 0
+                if not run.is_leased:
+                    self._forget(id)
             self._waiting.clear()
-            if self._pool is not None:
-                self._pool.release()
-                self._pool = None
+            if self._lease_timer is not None:
+                self._lease_timer.cancel()
+            if not self._runs:
+                self._on_last_run_ended()
+            elif self._renewal is None or self._renewal.done():
+                self._renewal = self._loop.create_task(self._renew(), name="mosaik task lease")
+
+    def _on_last_run_ended(self) -> None:
+        self._is_idle.set()
+        if self._pool is not None:
+            self._pool.release()
+            self._pool = None
 
     def poll(self, core: Consensus) -> None:
         """At the leader, start and stop functions, and propose what is due. The state must be readable."""
@@ -201,11 +232,16 @@ class TaskWorker:
         """Propose what a new leader must change. Return True if there is nothing."""
         term = core.view.term
         periods = changed_periods(store, self._runner.definition.periods(self._runner.spec))
-        orphan = next((task for task in store.running() if task.term != term), None)
+        time_ms = core.log_time(self._loop.time())
+        orphan = next(orphans(store, term, time_ms), None)
         self._has_adopted = orphan is None and not periods
         if not self._has_adopted:
             adoption = AdoptTasks(term, core.leads_by_transfer, periods)
-            self._alarm.poll((term, orphan), 0, self._loop.time(), [adoption])
+            commands = [*map(self._extension, self._delayed_leases(store, term)), adoption]
+            self._alarm.poll((term, orphan), 0, self._loop.time(), commands)
+        elif leased := {task.term for task in store.running()} - {term}:
+            expiry_ms = min(map(store.leases().__getitem__, leased))
+            self._lease_timer = self._later((expiry_ms - time_ms) / 1000, self._adopt_again)
         return self._has_adopted
 
     def _start_due(self, store: TaskStore, core: Consensus) -> None:
@@ -241,13 +277,60 @@ class TaskWorker:
             if task.term == term and task.phase is Phase.CANCELLING:
                 self._runs[task.id].execution.cancel()
 
+    # -- leases -------------------------------------------------------------------------------------
+
+    def _extension(self, term: int) -> ExtendLease:
+        seconds = _LEASE + 2 * self._port.settings.election_timeout
+        return ExtendLease(term, round(seconds * 1000))
+
+    def _delayed_leases(self, store: TaskStore, term: int) -> list[int]:
+        """Return the terms whose lease the leader extends, because a turn in a purge blocks renewals."""
+        port, holder = self._port, self._applier.sessions.purge.holder
+        if holder is not None and port.bonds.contains_peer(holder.peer):
+            return sorted(store.leases().keys() - {term})
+        return self._leased_terms()
+
+    def _leased_terms(self) -> list[int]:
+        return sorted({run.execution.task.term for run in self._runs.values() if run.is_leased})
+
+    def _adopt_again(self) -> None:
+        self._has_adopted = False
+        self._on_free_slot()
+
+    async def _renew(self) -> None:
+        while terms := self._leased_terms():
+            with suppress(MosaikError):  # The group has no leader, or the store is closed.
+                for term in terms:
+                    await self._propose(self._extension(term))
+                self._port.guarded(self._follow_leased_runs)
+            if self._leased_terms():
+                await asyncio.sleep(_RENEWAL_INTERVAL)
+
+    def _follow_leased_runs(self) -> None:
+        """Call it directly after a renewal. At other times, the rows may be older than the runs."""
+        if not self._applier.is_readable:
+            return
+        store = TaskStore(self._runner.rows)
+        for id, run in [*self._runs.items()]:
+            if (task := find_run(store, id, run.execution.task.runs)) is None:
+                self._forget(id)
+            elif task.phase is Phase.CANCELLING:
+                run.execution.cancel()
+        if self._leadership is not None:
+            self._port.turns.request()
+        elif not self._runs:
+            self._on_last_run_ended()
+
     # -- one run ------------------------------------------------------------------------------------
 
     def _begin(self, task: TaskState) -> None:
         port = self._port
         self._pool = self._pool or ProcessPool.acquire(self._runner.definition)
-        execution = Execution(self._runner, task, port.borrow_handle(), self._pool)
-        run = _Run(execution)
+        group = port.borrow_handle(lambda: self._waiting_for_purge(run))
+        execution = Execution(self._runner, task, group, self._pool)
+        run: _Run = _Run(execution)
+        if task.purge_call is not None and task.purge_call.run == task.runs - 1:
+            run.stamp = data_stamp(self._runner.rows)
         execution.before_call = partial(self._admit, task.id)
         self._runs[task.id] = run
         execution.stopped.add_done_callback(lambda _: port.guarded(partial(self._on_stopped, run)))
@@ -265,6 +348,40 @@ class TaskWorker:
         run.execution.stopped.add_done_callback(
             lambda _: durations.observe(self._loop.time() - began)
         )
+
+    @asynccontextmanager
+    async def _waiting_for_purge(self, run: _Run) -> AsyncGenerator[int]:
+        """See `PurgeWait`. A rerun gets the index of the previous run's call, unless data has changed."""
+        task, index = run.execution.task, self._applier.applied
+        stamp, run.stamp = run.stamp, None
+        if task.purge_call is not None and stamp == data_stamp(self._runner.rows):
+            index = task.purge_call.index
+        with self._pausing_timeout(run):
+            try:
+                await self._propose(AwaitPurge(task.id, task.runs, index))
+                yield index
+            finally:
+                if not run.execution.is_cancelled:
+                    with suppress(MosaikError):
+                        await self._propose(AwaitPurge(task.id, task.runs, None))
+
+    @contextmanager
+    def _pausing_timeout(self, run: _Run) -> Generator[None]:
+        """A purge takes longer as the state grows, and a retry after a timeout would begin another."""
+
+        def is_timed() -> bool:
+            return not run.purge_calls and run.outcome is None and self._is_current(run)
+
+        if is_timed() and run.timer is not None:
+            run.time_left = run.timer.when() - self._loop.time()
+            run.timer.cancel()
+        run.purge_calls += 1
+        try:
+            yield
+        finally:
+            run.purge_calls -= 1
+            if is_timed():
+                run.timer = self._later(run.time_left, partial(self._on_timeout, run))
 
     def _later(self, seconds: float, work: Callable[[], None]) -> asyncio.TimerHandle:
         return self._loop.call_later(seconds, self._port.guarded, work)
@@ -407,6 +524,27 @@ class TaskWorker:
             if self._leadership is not None:
                 self._port.turns.request()
 
+    @asynccontextmanager
+    async def leasing_runs(self) -> AsyncGenerator[None]:
+        self._lease_blocks += 1
+        try:
+            with self.holding_starts():
+                if self._leadership is not None and self.has_runs():
+                    with suppress(
+                        Offline, OutcomeUnknown
+                    ):  # The next leader then repeats the runs.
+                        await self._propose(self._extension(self._leadership.term))
+                yield
+        finally:
+            self._lease_blocks -= 1
+
+    def stop(self) -> None:
+        for id in [*self._runs]:
+            self._forget(id)
+        for pending in filter(None, (self._renewal, self._lease_timer)):
+            pending.cancel()
+        self._on_last_run_ended()
+
     async def close(self, timeout: float) -> None:
         self._is_closing = True
         self._lull = None
@@ -426,7 +564,8 @@ class TaskWorker:
         await self.wait_until_idle(HANDOVER_TIMEOUT)
 
     async def wait_until_idle(self, timeout: float) -> None:
-        can_serve = self._leadership is not None and not self._port.fenced.value
+        may_run = self._leadership is not None or bool(self._runs)
+        can_serve = may_run and not self._port.fenced.value
         if can_serve and (self._runs or self._alarm.is_ringing):
             self._is_idle.clear()
             self._port.turns.request()

@@ -1,0 +1,360 @@
+"""Tasks that purge their group, or move its leadership in another way."""
+
+import asyncio
+from inspect import unwrap
+from typing import Any, Final
+
+import pytest
+
+from mosaik import TaskRun, task
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.purge.member import Purger
+from mosaik.machines.machine.replication.leader import worker as worker_module
+from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.support import Node, Nodes
+from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.planting import edits
+from tests.waiting import until
+
+#: No test outlasts it, so none passes if a purge waits for the task that has called it.
+ENDLESS: Final = 1000
+
+
+@pytest.fixture
+def short_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lease is in log time, which passes as slowly as real time. This one has two seconds."""
+    monkeypatch.setattr(worker_module, "_LEASE", 0)
+
+
+@pytest.fixture
+def purges(monkeypatch: pytest.MonkeyPatch) -> set[int]:
+    """The indexes at which purges have begun."""
+    apply, indexes = SessionTable._apply_purge, set[int]()
+
+    def watched(table: SessionTable, *arguments: Any) -> None:
+        apply(table, *arguments)
+        indexes.add(table.purge.index)
+
+    monkeypatch.setattr(SessionTable, "_apply_purge", watched)
+    return indexes
+
+
+class Turns:
+    """Keeps the members in their turns until `may_end` is set."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.may_end = asyncio.Event()
+        self.waiting: list[bytes] = []
+        rewrite = Purger._rewrite_store
+
+        async def delayed(purger: Purger) -> None:
+            self.waiting.append(purger._port.peer)
+            await self.may_end.wait()
+            await rewrite(purger)
+
+        patch.setattr(Purger, "_rewrite_store", delayed)
+
+
+async def purge(run: TaskRun) -> Any:
+    await run.group.purge()
+    return Office.done("purged")
+
+
+async def delete_and_purge(run: TaskRun) -> Any:
+    await run.group.execute(Office.done("deleted"))
+    return await purge(run)
+
+
+@task(every=0.5)
+async def often(run: TaskRun) -> Any:
+    SCRIPT.runs.append(("often", run))
+    return await purge(run)
+
+
+class Tidy(Office, tasks=[often]):
+    pass
+
+
+async def form(nodes: Nodes, count: int, grace: float = ENDLESS) -> list[Node]:
+    await nodes.form(*(Office() for _ in range(count)), task_grace_period=grace)
+    return await nodes.by_role()
+
+
+async def finished(node: Node, label: str = "purged") -> list[str]:
+    await until(lambda: label in node.machine.finished, 60)
+    labels: list[str] = node.machine.finished
+    return labels
+
+
+async def failed(node: Node) -> Any:
+    async with asyncio.timeout(120):
+        while not (tasks := await node.group.tasks.list(state="failed")):
+            await asyncio.sleep(0.1)
+    return tasks[0]
+
+
+async def run_once(nodes: Nodes, count: int) -> None:
+    leader, *_ = await form(nodes, count)
+    SCRIPT.bodies["a"] = delete_and_purge
+    await leader.group.execute(Office.add("a"))
+    await until(lambda: "purged" in leader.machine.finished or len(SCRIPT.runs) > 1, 60)
+    assert SCRIPT.labels == ["a"], "repeated"
+    assert leader.machine.finished == ["deleted", "purged"]
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("count", [1, 3])
+async def test_task_that_deletes_and_purges_runs_once_and_begins_one_purge(
+    count: int, nodes: Nodes, purges: set[int]
+) -> None:
+    await run_once(nodes, count)
+    assert len(purges) == 1
+
+
+LEASE_BUGS: Final = {
+    "leader ignores lease": edits(lifecycle.extend_lease, "if term in terms:", "if False:"),
+    "follower cancels": edits(TaskWorker.follow_leadership, "not run.is_leased", "True"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_lease")
+@pytest.mark.parametrize("bug", LEASE_BUGS)
+async def test_purging_task_is_repeated_with_planted_bug(
+    bug: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    LEASE_BUGS[bug].plant(monkeypatch)
+    with pytest.raises(AssertionError, match="repeated"):
+        await run_once(nodes, 3)
+
+
+@pytest.mark.slow
+async def test_each_call_of_concurrent_callers_gets_a_later_purge(nodes: Nodes) -> None:
+    leader, follower, _ = await form(nodes, 3)
+    calls: list[tuple[int, int]] = []
+
+    async def check(group: Any) -> None:
+        deleted_at = int(await group.execute(Office.done("deleted")))
+        calls.append((deleted_at, (await group.purge()).index))
+
+    async def purge_twice(run: TaskRun) -> Any:
+        await check(run.group)
+        await check(run.group)
+        return Office.done("purged")
+
+    SCRIPT.bodies.update(a=purge_twice, b=purge_twice)
+    await leader.group.execute(Office.add_all(["a", "b"]))
+    await check(follower.group)
+    await until(lambda: leader.machine.finished.count("purged") == 2, 60)
+    assert [deleted_at < index for deleted_at, index in calls] == [True] * 5
+    assert SCRIPT.labels == ["a", "b"]
+
+
+async def runs_during_long_turn(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Keep the former leader in its turn beyond the lease and the timeout, and block its renewals."""
+    leader, *_ = await form(nodes, 3)
+    turns, proceed = Turns(monkeypatch), asyncio.Event()
+    may_claim = Purger._may_claim
+    worker: Any = leader.group._running.host.leader.task_runner
+
+    async def body(run: TaskRun) -> Any:
+        await proceed.wait()
+        return await purge(run)
+
+    async def renew_late() -> None:
+        await turns.may_end.wait()
+        await TaskWorker._renew(worker)
+
+    def leader_first(purger: Purger, *arguments: Any, **options: Any) -> bool:
+        is_admitted = purger._port.peer == leader.peer or turns.may_end.is_set()
+        return is_admitted and may_claim(purger, *arguments, **options)
+
+    worker._renew = renew_late
+    SCRIPT.bodies["a"] = body
+    await leader.group.execute(Office.add("a"))
+    await until(lambda: SCRIPT.runs)
+    (run,) = worker._runs.values()
+    run.timer.cancel()
+    run.timer = worker._later(5, lambda: worker._on_timeout(run))
+    monkeypatch.setattr(Purger, "_may_claim", leader_first)
+    proceed.set()
+    await until(lambda: turns.waiting == [leader.peer])
+    await leader.group.execute(Office.add("other"))
+    await finished(leader, "other")
+    log_time = leader.group._running.log_time
+    expired_ms = log_time() + 3000
+    await asyncio.sleep(6)
+    await until(lambda: log_time() > expired_ms, 60)
+    turns.may_end.set()
+    await finished(leader)
+    return SCRIPT.labels
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_lease")
+async def test_long_purge_delays_no_task_and_outlasts_lease_and_timeout(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert await runs_during_long_turn(nodes, monkeypatch) == ["a", "other"]
+
+
+LONG_TURN_BUGS: Final = {
+    "lease expires": edits(TaskWorker._delayed_leases, "holder is not None", "False"),
+    "timeout counts": edits(
+        unwrap(TaskWorker._pausing_timeout), "if is_timed() and", "if False and"
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_lease")
+@pytest.mark.parametrize("bug", LONG_TURN_BUGS)
+async def test_long_purge_repeats_task_with_planted_bug(
+    bug: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    LONG_TURN_BUGS[bug].plant(monkeypatch)
+    assert (await runs_during_long_turn(nodes, monkeypatch)).count("a") > 1
+
+
+async def purges_after_restart(
+    body: Any, nodes: Nodes, purges: set[int], patch: pytest.MonkeyPatch
+) -> int:
+    (node,) = await form(nodes, 1, grace=0.01)
+    turns = Turns(patch)
+    SCRIPT.bodies["a"] = body
+    await node.group.execute(Office.add("a"))
+    await until(lambda: turns.waiting)
+    await node.group.close()
+    turns.may_end.set()
+    await node.start(Office()).when().online()
+    await finished(node)
+    assert SCRIPT.labels == ["a", "a"]
+    return len(purges)
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(("body", "count"), [(purge, 1), (delete_and_purge, 2)])
+async def test_rerun_joins_its_purge_unless_it_has_changed_data(
+    body: Any, count: int, nodes: Nodes, purges: set[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert await purges_after_restart(body, nodes, purges, monkeypatch) == count
+
+
+@pytest.mark.slow
+async def test_rerun_that_has_deleted_joins_with_planted_bug(
+    nodes: Nodes, purges: set[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker_module, "data_stamp", lambda _: "unchanged")
+    assert await purges_after_restart(delete_and_purge, nodes, purges, monkeypatch) == 1
+
+
+@pytest.mark.slow
+async def test_rerun_does_not_join_a_purge_whose_call_has_returned(
+    nodes: Nodes, purges: set[int]
+) -> None:
+    async def body(run: TaskRun) -> Any:
+        if run.attempt == 1:
+            await run.group.purge()
+            await run.group.execute(Office.done("deleted"))
+            await asyncio.Event().wait()
+        return await purge(run)
+
+    (node,) = await form(nodes, 1, grace=0.01)
+    SCRIPT.bodies["a"] = body
+    await node.group.execute(Office.add("a"))
+    await finished(node, "deleted")
+    await node.restart(Office())
+    await finished(node)
+    assert len(purges) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_lease")
+async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(nodes: Nodes) -> None:
+    async def body(run: TaskRun) -> Any:
+        if run.attempt == 1:
+            await run.group.transfer_leadership()
+            run.group._running.request_stop()
+            await asyncio.Event().wait()
+        return Office.done("again")
+
+    leader, follower, _ = await form(nodes, 3)
+    SCRIPT.bodies["a"] = body
+    await leader.group.execute(Office.add("a"))
+    await finished(follower, "again")
+    assert SCRIPT.runs[0][1].is_cancelled
+
+
+@pytest.mark.slow
+async def test_run_on_former_leader_can_be_cancelled(nodes: Nodes) -> None:
+    async def body(run: TaskRun) -> None:
+        await run.group.transfer_leadership()
+        await run.group.tasks.cancel(id=run.id)
+        await asyncio.Event().wait()
+
+    leader, *_ = await form(nodes, 3)
+    SCRIPT.bodies["a"] = body
+    await leader.group.execute(Office.add("a", queue="q"))
+    await leader.group.execute(Office.add("next", queue="q"))
+    await finished(leader, "next")
+    assert SCRIPT.runs[0][1].is_cancelled
+    assert SCRIPT.labels == ["a", "next"]
+
+
+@pytest.mark.slow
+async def test_incomplete_purge_fails_task_at_once_and_retry_begins_another(
+    nodes: Nodes, purges: set[int]
+) -> None:
+    leader, _, absent = await form(nodes, 3)
+    await absent.group.close()
+    SCRIPT.bodies["a"] = purge
+    await leader.group.execute(Office.add("a"))
+    report = await failed(leader)
+    assert (report.runs, report.error.partition(":")[0]) == (1, "PurgeIncomplete")
+    await absent.start(Office()).when().online()
+    await leader.group.tasks.retry(id=report.id)
+    await finished(leader)
+    assert len(purges) == 2
+
+
+@pytest.mark.slow
+async def test_each_period_on_a_thread_or_the_loop_begins_its_own_purge(
+    nodes: Nodes, purges: set[int]
+) -> None:
+    def blocking(run: Any) -> Any:
+        run.group.purge()
+        return Office.done("thread")
+
+    SCRIPT.bodies["chore"] = blocking
+    (node,) = await nodes.form(Tidy(), task_grace_period=ENDLESS)
+    await node.group.execute(Office.add("chore"))
+    await until(lambda: node.machine.finished.count("purged") > 1, 60)
+    await node.group.tasks.pause("often")
+    await until(lambda: len(node.machine.finished) == len(SCRIPT.runs), 60)
+    assert "thread" in node.machine.finished
+    assert len(purges) == len(SCRIPT.runs)
+
+
+async def test_task_cannot_leave(nodes: Nodes) -> None:
+    (node,) = await form(nodes, 1)
+    errors: list[BaseException | None] = []
+
+    async def body(run: TaskRun) -> None:
+        errors.extend(
+            await asyncio.gather(run.group.leave(end_cluster=True), return_exceptions=True)
+        )
+
+    SCRIPT.bodies["a"] = body
+    await node.group.execute(Office.add("a"))
+    await until(lambda: errors)
+    assert "cannot make its node leave" in str(errors[0])
+
+
+def test_harness_lets_a_task_purge() -> None:
+    office = MachineHarness(Office)
+    SCRIPT.bodies["a"] = purge
+    office.execute(Office.add("a"))
+    office.run_tasks()
+    assert office.machine.finished == ["purged"]
