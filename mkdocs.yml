@@ -104,6 +104,7 @@ nav:
       - how-to/search-for-bugs.md
       - reference/machines.md
       - reference/types.md
+      - reference/upgrades.md
       - reference/row-files.md
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
@@ -143,6 +144,7 @@ nav:
           - how-to/manage-snapshots.md
           - how-to/keep-rows-on-disk.md
           - how-to/back-up-and-move.md
+          - how-to/move-a-store.md
           - how-to/erase-data.md
           - how-to/repair-a-store.md
           - how-to/recover-from-quorum-loss.md
@@ -156,6 +158,8 @@ nav:
       - reference/configuration.md
       - reference/cli.md
       - reference/node-command.md
+      - reference/deployment.md
+      - reference/recovery.md
       - reference/limits.md
       - reference/metrics.md
       - reference/etcd.md

@@ -54,7 +54,8 @@ def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
 def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
     page = DOCS / "how-to" / "upgrade-an-application.md"
     (tmp_path / "stock.py").write_text(python_blocks(page)[0])
-    (tmp_path / "test_upgrade.py").write_text(files(page)["test_upgrade.py"])
+    shown = files(DOCS / "reference" / "upgrades.md")
+    (tmp_path / "test_upgrade.py").write_text(shown["test_upgrade.py"])
     done = run(tmp_path)
     assert "1 passed" in done.stdout, done.stdout
 
