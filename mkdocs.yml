@@ -103,6 +103,7 @@ nav:
       - how-to/import-and-export.md
       - how-to/search-for-bugs.md
       - reference/machines.md
+      - reference/tasks.md
       - reference/types.md
       - reference/upgrades.md
       - reference/row-files.md
@@ -155,8 +156,13 @@ nav:
           - how-to/encrypt-at-rest.md
   - Reference:
       - reference/groups.md
+      - reference/clients.md
+      - reference/blocking.md
+      - reference/streams.md
+      - reference/servers.md
       - reference/configuration.md
       - reference/cli.md
+      - reference/administration.md
       - reference/node-command.md
       - reference/deployment.md
       - reference/recovery.md

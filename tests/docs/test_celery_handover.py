@@ -39,9 +39,9 @@ with start_worker(app, perform_ping_check=False, shutdown_timeout=60):
 
 @pytest.mark.slow
 def test_job_outlasts_outage_of_broker_and_reaches_worker() -> None:
-    sources = (str(each.parsed) for each in blocks(ROOT / "docs/how-to/run-tasks.md"))
+    sources = (str(each.parsed) for each in blocks(ROOT / "docs/reference/tasks.md"))
     (source,) = (each for each in sources if "Celery(" in each)
-    program = f"from mosaik import Machine, TaskRun, command, task\n{source}{SCENARIO}"
+    program = source + SCENARIO
     environ = os.environ | {"CELERY_BROKER_URL": "memory://"}
     output = subprocess.check_output([sys.executable, "-c", program], env=environ, text=True)
     assert f"job {output.split()[0]} transcodes video 7" in output
