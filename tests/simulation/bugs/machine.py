@@ -138,7 +138,7 @@ def query_reads_the_tip(patch: pytest.MonkeyPatch) -> None:
     query, tips = VersionGate.query, dict[Applier, Tip]()
     _change_new_tips(patch, lambda tip: tips.update({tip._applier: tip}))
 
-    def query_tip(gate: VersionGate, request: Any, **options: bool) -> Any:
+    def query_tip(gate: VersionGate, request: Any, **options: Any) -> Any:
         tip = tips.get(gate._applier)
         with patch.context() as during_query:
             if tip is not None and tip.index > gate._applier.applied:
