@@ -31,7 +31,7 @@ plugins:
       handlers:
         python:
           options:
-            extensions: [tests/docs/blocking_members.py]
+            extensions: [tests/docs/blocking_members.py, tests/docs/stability_labels.py]
             filters: public
             inherited_members: true
             merge_init_into_class: true
@@ -155,6 +155,25 @@ nav:
           - how-to/rotate-the-group-key.md
           - how-to/encrypt-at-rest.md
   - Reference:
+      - reference/api/index.md
+      - Python API:
+          - reference/api/groups.md
+          - reference/api/network.md
+          - reference/api/client.md
+          - reference/api/machines.md
+          - reference/api/web.md
+          - reference/api/storage.md
+          - reference/api/tickets.md
+          - reference/api/errors.md
+          - reference/api/testing.md
+          - reference/api/conformance.md
+      - Provisional Python API:
+          - reference/api/blocking.md
+          - reference/api/collections.md
+          - reference/api/coordination.md
+          - reference/api/streams.md
+          - reference/api/state.md
+          - reference/api/monitoring.md
       - reference/groups.md
       - reference/clients.md
       - reference/blocking.md
@@ -174,23 +193,6 @@ nav:
       - reference/compatibility.md
       - reference/rust-crate.md
       - reference/benchmarks.md
-      - Python API:
-          - reference/api/groups.md
-          - reference/api/client.md
-          - reference/api/state.md
-          - reference/api/network.md
-          - reference/api/monitoring.md
-          - reference/api/machines.md
-          - reference/api/collections.md
-          - reference/api/coordination.md
-          - reference/api/streams.md
-          - reference/api/blocking.md
-          - reference/api/web.md
-          - reference/api/storage.md
-          - reference/api/tickets.md
-          - reference/api/errors.md
-          - reference/api/testing.md
-          - reference/api/conformance.md
   - Explanation:
       - explanation/effects.md
       - explanation/consensus.md

@@ -1,6 +1,8 @@
 """Lists the public names with their signatures, the commands with their options, and the settings.
 
 Signatures are read from the source, so that the list is the same on every version of Python.
+Each name, command and setting is labelled as stable or provisional. So are the provisional members of a
+stable class.
 """
 
 from __future__ import annotations
@@ -20,32 +22,44 @@ import msgspec
 
 from mosaik.cli.app import cli
 from mosaik.config import Config
-from tests.docs.pages import DOCS
+from tests.golden.stability import (
+    is_provisional_member,
+    public_names,
+    stable_commands,
+    stable_names,
+    stable_settings,
+)
 
 __all__ = ["list_commands", "list_names", "list_settings"]
 
 
+def _labelled(text: str, *, is_stable: bool) -> str:
+    return f"{text}  # {'stable' if is_stable else 'provisional'}"
+
+
 def list_names() -> Iterator[str]:
     """Yield every exported name, and then the definition of each class and function among them."""
-    pages = "".join(page.read_text() for page in (DOCS / "reference" / "api").glob("*.md"))
-    public: dict[str, Any] = {}
-    for shown in sorted({"mosaik", *re.findall(r"::: (\S+)", pages)}):
-        if shown.islower():
-            module = import_module(shown)
-            public |= {f"{shown}.{name}": getattr(module, name) for name in sorted(module.__all__)}
-        else:
-            parent, _, name = shown.rpartition(".")
-            public[shown] = getattr(import_module(parent), name)
-    yield from public
+    public, stable = public_names(), stable_names()
+    for name in sorted(public, key=lambda name: name not in stable):
+        yield _labelled(name, is_stable=name in stable)
     described: set[int] = set()
     for name, value in public.items():
         if id(value) not in described and (node := _definition_of(value)) is not None:
             described.add(id(value))
-            yield from ("", f"# {name}", *_describe(node))
+            header, *members = _describe(node)
             for base in getattr(value, "__mro__", ())[1:]:
                 is_listed = any(base is each for each in public.values())
                 if not is_listed and (inherited := _definition_of(base)):
-                    yield from _describe_members(inherited.body)
+                    members += _describe_members(inherited.body)
+            yield from ("", _labelled(name, is_stable=name in stable), header)
+            yield from map(_label_member, members) if name in stable else members
+
+
+def _label_member(line: str) -> str:
+    method = re.search(r"def (\w+).* -> (.*)", line)
+    found = method or re.search(r"(?:self\.)?(\w+)(: .*|)", line)
+    assert found is not None, line
+    return _labelled(line, is_stable=False) if is_provisional_member(*found.groups()) else line
 
 
 @cache
@@ -111,8 +125,11 @@ def list_commands(command: click.Command = cli, path: str = "mosaik") -> Iterato
     shown = [each for each in command.params if not getattr(each, "hidden", False)]
     arguments = [each.opts[0].upper() for each in shown if isinstance(each, click.Argument)]
     options = [name for each in shown for name in (*each.opts, *each.secondary_opts)]
-    yield " ".join([path, *arguments, *sorted(name for name in options if name.startswith("-"))])
-    if isinstance(command, click.Group):
+    usage = " ".join([path, *arguments, *sorted(name for name in options if name.startswith("-"))])
+    if not isinstance(command, click.Group):
+        yield _labelled(usage, is_stable=path in stable_commands())
+    else:
+        yield usage
         context = click.Context(command)
         for name in sorted(command.list_commands(context)):
             child = command.get_command(context, name)
@@ -124,8 +141,11 @@ def list_settings(of: Any = Config, path: str = "") -> Iterator[str]:
     """Yield each key of the configuration file."""
     if isinstance(of, type) and issubclass(of, msgspec.Struct):
         for field in msgspec.structs.fields(of):
-            yield path + field.encode_name
-            yield from list_settings(field.type, f"{path}{field.encode_name}.")
+            key = path + field.encode_name
+            inner = list(list_settings(field.type, f"{key}."))
+            yield from (
+                [key, *inner] if inner else [_labelled(key, is_stable=key in stable_settings())]
+            )
     else:
         for argument in get_args(of):
             yield from list_settings(argument, path)
