@@ -38,6 +38,7 @@ from mosaik.groups.credential import claims_codec
 from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.machines import Counter
 from mosaik.machines.machine.declarations.schedule import CancelTimer, FireTimer
+from mosaik.machines.machine.sweeps.trimming import DropStaleKeys
 from mosaik.machines.machine.tasks import commands as task_commands
 from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
@@ -172,6 +173,8 @@ async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
         task_commands.HandOverRun("id", 1),
         task_commands.ExtendLease(1, 1000),
         task_commands.AwaitPurge("id", 1, None),
+        task_commands.EraseErrors([]),
+        DropStaleKeys(),
         task_commands.CancelTasks([]),
         task_commands.RetryTasks([]),
         task_commands.ReleaseTasks(),

@@ -239,6 +239,18 @@ class TaskAccess(Protocol):
         ...
 
 
+class UnfinishedWork(NamedTuple):
+    """What a purge must know about sweeps, timers and tasks.
+
+    Attributes:
+        commands: They drop the keys and errors that the work does not need.
+        failures: The failed timers and tasks, in words that quote no data and with their remedies.
+    """
+
+    commands: list[object]
+    failures: list[str]
+
+
 class MachineKind(ReplicaParts, Protocol):
     """One state machine, with the parts that replicate it."""
 
@@ -264,6 +276,10 @@ class MachineKind(ReplicaParts, Protocol):
 
     def failed_timers(self) -> Iterable[ListedTimer]:
         """Return the timers that wait for another attempt, in firing order, without those of sweeps."""
+        ...
+
+    async def unfinished_work(self) -> UnfinishedWork:
+        """Search the applied state, which must be readable, before a purge."""
         ...
 
     def tasks(self, now_ms: int, *, is_safe_mode: bool) -> TaskAccess | None:

@@ -11,11 +11,11 @@ from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.groups.runtime.backup_reports import BackupPurgeReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.purge_state import Begin, Forget, PurgeState
-from mosaik.groups.runtime.machine.sweep_reports import describe_sweep
 from mosaik.groups.runtime.purge.member import POLL, limit_texts
+from mosaik.groups.runtime.purge.unfinished import prepare_unfinished_work
 from mosaik.groups.runtime.snapshots.store_choice import why_no_snapshots
 from mosaik.groups.runtime.state import FENCED
-from mosaik.groups.runtime.timers import catch_up, list_sweeps
+from mosaik.groups.runtime.timers import catch_up
 from mosaik.primitives.membership import Replica
 
 #: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
@@ -27,7 +27,7 @@ _OUT_OF_REACH: Final = (
     "disks that were replaced, and those of former members that were written off",
     "text logs and traces",
     "a database server's own files, and versions in an object store",
-    "the arguments and errors of tasks and timers that still exist",
+    "the keys and arguments of pending tasks and timers",
     "free blocks and snapshots of the file system, and the memory of running processes",
 )
 _WAIT: Final = "check with `mosaik purge --status`"
@@ -106,13 +106,7 @@ async def begin_purge(running: RunningGroup, *, backups: bool = False) -> int:
         await catch_up(running)
     except QueryOffline as error:
         raise Offline(f"the purge has not begun: {error}") from error
-    held = {"deletion": "retired values", "backfill": "the keys of deleted rows"}
-    remains = [
-        f"{held[each.kind]}, because {describe_sweep(each)} had not ended; purge again after it"
-        for each in list_sweeps(running)
-        if each.kind in held
-    ]
-    step = Begin(limit_texts(remains), bool(backups))
+    step = Begin(limit_texts(await prepare_unfinished_work(running)), bool(backups))
     return int(await running.requests.log_purge_step(step))
 
 

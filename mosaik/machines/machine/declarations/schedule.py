@@ -64,6 +64,8 @@ _MAX_BACKFILLS: Final = 1000
 _MAX_ERROR_NAME: Final = 100
 _FAILURES: Final = "@timer_failures"
 TIMERS: Final = "@timers"
+#: See `replication.leader.trace_rows`.
+TIMER_TRACES: Final = "@timer_traces"
 _TIMER_BYTES: Final = "@timer_bytes"
 
 

@@ -103,6 +103,7 @@ from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.sweeps.backfills import new_backfill, visitor_of
 from mosaik.machines.machine.sweeps.slices import Pace, Slice
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep
+from mosaik.machines.machine.sweeps.trimming import DropStaleKeys
 from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
@@ -416,6 +417,9 @@ class Runner:
             fired = draft.remove_timer(timer.key)
         elif type(command) is CancelTimer or type(command) is RetryTimer:
             draft.rows.apply(changes := operator_changes(draft.rows, command, context.time_ms))
+            return _succeeded(bool(changes), changes)
+        elif type(command) is DropStaleKeys:
+            draft.rows.apply(changes := command.changes(draft.rows, context.time_ms))
             return _succeeded(bool(changes), changes)
         elif isinstance(command, TaskCommand):
             command = TaskEntry(self.definition, draft.rows, command, context)

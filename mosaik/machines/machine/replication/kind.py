@@ -9,7 +9,7 @@ from mosaik._util.validation import check_key
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Defer, ListedTimer, Propose
+from mosaik.groups.runtime.machine.kind import Defer, ListedTimer, Propose, UnfinishedWork
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.machine.declarations.schedule import (
@@ -27,6 +27,7 @@ from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
 from mosaik.machines.machine.replication.paging import RunnerPaging
+from mosaik.machines.machine.replication.unfinished import describe_failures, erasing_commands
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, sweeps_in
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.schema.calls.names import TASK_PREFIX, name_in
@@ -108,6 +109,12 @@ class EffectsKind:
         rows = self._runner.rows
         plain = (each for each in failed_timers_in(rows) if find_sweep(rows, each.key) is None)
         return (_listed(self._runner, each) for each in plain)
+
+    async def unfinished_work(self) -> UnfinishedWork:
+        rows = self._runner.rows.fork()
+        return await run_in_thread(
+            lambda: UnfinishedWork(erasing_commands(rows), [*describe_failures(rows)])
+        )
 
     def tasks(self, now_ms: int, *, is_safe_mode: bool) -> AppliedTasks:
         return AppliedTasks(self._runner, now_ms, is_safe_mode=is_safe_mode)

@@ -19,5 +19,5 @@ Commands go on meanwhile, and each kind of sweep has a rule for them:
 
 `store` has the rows of the sweeps, and `slices` runs them. `planning` says which sweeps a new spec starts,
 and for which it waits. The check of the rows that precedes a spec writes nothing, so it is no sweep; see
-`evaluation.row_check`.
+`evaluation.row_check`. `trimming` drops the keys of deleted rows for a purge.
 """

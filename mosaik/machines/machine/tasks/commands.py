@@ -220,6 +220,20 @@ class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
         return count
 
 
+class EraseErrors(TaskCommand, frozen=True, tag="@erase_task_errors"):
+    """A purge erases the earlier errors of up to `BATCH` tasks that will run again."""
+
+    ids: list[str]
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        count = 0
+        for task in filter(None, map(store.find, self.ids)):
+            if lifecycle.has_erasable_error(task):
+                lifecycle.erase_error(store, task)
+                count += 1
+        return count
+
+
 class ReleaseTasks(TaskCommand, frozen=True, tag="@release_tasks"):
     """An operator ends the hold after a restore. The result is 1 if there was one."""
 

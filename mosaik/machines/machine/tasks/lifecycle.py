@@ -66,6 +66,7 @@ _MAX_ERROR_WHEN_FULL: Final = 60
 #: A larger backlog gets no further frames. In an outage, they would take the room of new tasks.
 _MAX_SIZE_FOR_FRAMES: Final = MAX_SCHEDULED_BYTES // 8
 _IN_DOUBT: Final = " (a run was cut short, so its effect may have happened)"
+_ERASED: Final = ": (erased by a purge)"
 _LOST: Final = (
     "RunLost: the leader vanished during {} runs in a row. The task may kill its process, or block "
     "the event loop"
@@ -419,6 +420,18 @@ def retry(store: TaskStore, task: TaskState, now_ms: int) -> None:
     task = _append(store, fresh, call)
     if task.has_returned:
         store.keep_command(task, command)
+
+
+def has_erasable_error(task: TaskState) -> bool:
+    """Return True if a task will run again, and only shows the text of an earlier error."""
+    is_needed = task.has_failed or task.owes_command
+    return bool(task.error) and not is_needed and not task.error.endswith(_ERASED)
+
+
+def erase_error(store: TaskStore, task: TaskState) -> None:
+    """Keep only the class of a task's error and where it occurred. Its text and frames may quote values."""
+    site = task.site and ErrorSite(task.site.node, task.site.index)
+    store.update(task, error=task.error.partition(":")[0] + _ERASED, site=site)
 
 
 def hold(store: TaskStore, now_ms: int) -> None:

@@ -161,6 +161,10 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.phase in (Phase.RUNNING, Phase.CANCELLING)
 
     @property
+    def has_failed(self) -> bool:
+        return self.phase is Phase.FAILED
+
+    @property
     def owes_command(self) -> bool:
         """True if the function gets no further run, and the machine has yet to learn how it has ended."""
         return self.has_returned or bool(self.final_error)

@@ -305,7 +305,7 @@ async def test_unfinished_backfill_is_named(nodes: Nodes) -> None:
 
     group = await nodes.start("sqlite", machine=Stuck)
     await group.execute(Stuck.begin())
-    assert "the backfill visit had not ended" in (await group.purge()).obstacles[0]
+    assert "the backfill visit " in (await group.purge()).obstacles[0]
 
 
 async def test_machine_without_snapshots_is_refused(nodes: Nodes) -> None:

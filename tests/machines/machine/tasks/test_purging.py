@@ -1,12 +1,14 @@
 """Tasks that purge their group, or move its leadership in another way."""
 
 import asyncio
+from contextlib import suppress
 from inspect import unwrap
 from typing import Any, Final
 
 import pytest
 
-from mosaik import TaskRun, task
+from mosaik import TaskRun, command, task
+from mosaik.errors import PurgeIncomplete
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.purge.member import Purger
 from mosaik.machines.machine.replication.leader import worker as worker_module
@@ -73,8 +75,15 @@ async def often(run: TaskRun) -> Any:
     return await purge(run)
 
 
-class Tidy(Office, tasks=[often]):
-    pass
+@task
+async def once(run: TaskRun) -> None:
+    await SCRIPT.call(run, "once")
+
+
+class Tidy(Office, tasks=[often, once]):
+    @command
+    def tidy_up(self) -> None:
+        once.enqueue()
 
 
 async def form(nodes: Nodes, count: int, grace: float = ENDLESS) -> list[Node]:
@@ -335,6 +344,37 @@ async def test_each_period_on_a_thread_or_the_loop_begins_its_own_purge(
     await until(lambda: len(node.machine.finished) == len(SCRIPT.runs), 60)
     assert "thread" in node.machine.finished
     assert len(purges) == len(SCRIPT.runs)
+
+
+@pytest.mark.slow
+async def test_task_that_was_cancelled_and_has_not_stopped_fails_the_purge(nodes: Nodes) -> None:
+    async def body(_: TaskRun) -> None:
+        with suppress(asyncio.CancelledError):
+            await may_end.wait()
+        await may_end.wait()
+
+    (node,) = await form(nodes, 1)
+    may_end = asyncio.Event()
+    SCRIPT.bodies["a"] = body
+    await node.group.execute(Office.add("a", key="k"))
+    await until(lambda: SCRIPT.runs)
+    await node.group.execute(Office.drop("k"))
+    (obstacle,) = (await node.group.purge()).obstacles
+    may_end.set()
+    assert obstacle.startswith("cancelled tasks of job")
+
+
+@pytest.mark.slow
+async def test_task_without_data_whose_purge_failed_does_not_fail_later_ones(nodes: Nodes) -> None:
+    async def incomplete(_: TaskRun) -> None:
+        raise PurgeIncomplete("a member is unavailable")
+
+    (node,) = await nodes.form(Tidy())
+    await node.group.tasks.pause("often")
+    SCRIPT.bodies["once"] = incomplete
+    await node.group.execute(Tidy.tidy_up())
+    await failed(node)
+    assert (await node.group.purge()).is_complete
 
 
 async def test_task_cannot_leave(nodes: Nodes) -> None:

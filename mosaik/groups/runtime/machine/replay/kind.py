@@ -6,7 +6,7 @@ from typing import Final
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Defer, ListedTimer, Propose, Schedule
+from mosaik.groups.runtime.machine.kind import Defer, ListedTimer, Propose, Schedule, UnfinishedWork
 from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.replay.leader import ReplayLeader
 from mosaik.groups.runtime.machine.session_table import SessionTable
@@ -50,6 +50,9 @@ class ReplayKind:
 
     def failed_timers(self) -> Iterable[ListedTimer]:
         return ()
+
+    async def unfinished_work(self) -> UnfinishedWork:
+        return UnfinishedWork([], [])
 
     def tasks(self, now_ms: int, *, is_safe_mode: bool) -> None:
         return None

@@ -8,17 +8,16 @@ if the entry has room. So they count towards no limit of the application. They a
 every member applies. A collection is dropped with its last row.
 
 A row outlives its owner if a migration removes that, or if the entry has no room for the change. It is
-removed when it has become the first.
+removed when it has become the first. That of a timer has the timer's key, so a purge removes it too.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from mosaik.machines.machine.declarations.schedule import TIMERS
+from mosaik.machines.machine.declarations.schedule import TIMER_TRACES, TIMERS
 from mosaik.machines.machine.rows.store import DEFINE, DELETE, DROP, PUT, SORTED, Change, Rows
 from mosaik.machines.machine.tasks.store import CALLS, STATES
 
-TIMER_TRACES: Final = "@timer_traces"
 TASK_TRACES: Final = "@task_traces"
 #: The limit of each collection. Further timers or tasks are not traced.
 MAX_TRACE_BYTES: Final = 16 << 20

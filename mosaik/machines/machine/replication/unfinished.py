@@ -1,0 +1,66 @@
+"""What the unfinished work of a `Machine` keeps of deleted rows, for a purge.
+
+Commands drop what the work does not need: the keys in the progress of sweeps, the traces of timers that are
+gone, and the earlier errors of tasks that will run again. The rest fails the purge. That is any sweep, since
+it may hold arguments, a copy of keys or retired values, and each task or timer that has failed. Those do not
+end by themselves, and dropping one would lose acknowledged work. Pending tasks and timers are ordinary state.
+
+The texts enter the log, so they name code and never a key.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import msgspec
+
+from mosaik.errors import PurgeIncomplete
+from mosaik.machines.machine.declarations.schedule import TIMER_TRACES, failed_timers_in
+from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.machine.sweeps.store import find_sweep, sweeps_in
+from mosaik.machines.machine.sweeps.trimming import DropStaleKeys, is_stale_trace
+from mosaik.machines.machine.tasks.commands import BATCH, EraseErrors
+from mosaik.machines.machine.tasks.lifecycle import has_erasable_error
+from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
+from mosaik.schema.calls.names import name_in
+
+
+def erasing_commands(rows: Rows) -> list[object]:
+    """Return the commands that drop what can be dropped. It reads all tasks, so use a fork and a thread."""
+    commands: list[object] = [DropStaleKeys(sweep=key) for key, _ in sweeps_in(rows)]
+    traces = rows.collections[TIMER_TRACES].scan() if TIMER_TRACES in rows.collections else ()
+    stale = [it for sort_keys, _, _ in traces for it in sort_keys if is_stale_trace(rows, it)]
+    starts = range(0, len(stale), BATCH)
+    commands += [DropStaleKeys(traces=tuple(stale[at : at + BATCH])) for at in starts]
+    ids = [task.id for task in TaskStore(rows).all() if has_erasable_error(task)]
+    return commands + [EraseErrors(ids[at : at + BATCH]) for at in range(0, len(ids), BATCH)]
+
+
+def describe_failures(rows: Rows) -> Iterator[str]:
+    """Yield a text with a remedy for each function or command with failed or cancelled work."""
+    store = TaskStore(rows)
+    tasks = Counter(task.name for task in store.all() if _keeps_failure(store, task))
+    for name, count in sorted(tasks.items()):
+        yield (
+            f"failed tasks of {name} ({count:,}) keep their arguments and errors; run `mosaik task "
+            f"retry --function {name}`, or `mosaik task cancel --function {name} --failed`"
+        )
+    for name in sorted({task.name for task in store.running() if task.phase is Phase.CANCELLING}):
+        yield (
+            f"cancelled tasks of {name} keep their arguments until they have stopped; wait until "
+            "`mosaik task list` no longer shows them"
+        )
+    plain = (each for each in failed_timers_in(rows) if find_sweep(rows, each.key) is None)
+    for name, count in sorted(Counter(name_in(each.command) for each in plain).items()):
+        yield (
+            f"failing timers of {name} ({count:,}) keep their keys and arguments; find them with "
+            "`mosaik timer list`, and correct the cause or run `mosaik timer cancel`"
+        )
+
+
+def _keeps_failure(store: TaskStore, task: TaskState) -> bool:
+    """A task without data that has failed only by its purge must not fail all later purges."""
+    if task.owes_command or not task.has_failed:
+        return task.owes_command
+    has_arguments = len(msgspec.msgpack.decode(store.call_of(task))) > 1
+    has_data = has_arguments or task.key is not None or task.queue is not None
+    return has_data or not task.error.startswith(f"{PurgeIncomplete.__name__}:")
