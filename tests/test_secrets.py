@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 import pydantic
@@ -204,6 +204,11 @@ class Bank(Machine, name="bank", events=[Vault, Keys], tasks=[verify]):
     def validate(self) -> None:
         Login.model_validate({"token": [text("failed-command")]})
 
+    @command
+    def spoil(self) -> None:
+        unsavable: Any = print
+        self.owners[text("failed-row")] = unsavable
+
     @query
     def all_tokens(self) -> dict[str, SecretStr]:
         return dict(self.tokens)
@@ -220,6 +225,7 @@ def refused_calls() -> list[Any]:
         Bank.add(wrong, login_for("invalid")),
         Bank.renew(text("invalid"), [Packed(text("invalid"), wrong)], Pin(text("invalid"))),
         Bank.validate(),
+        Bank.spoil(),
     ]
 
 
@@ -280,6 +286,12 @@ async def test_no_output_shows_a_secret_from_any_kind_of_place(
         await run("status --json")
         await run("state export online --format jsonl")
         await group.backup("backup")
+        # The second snapshot covers entries that stay in the log, and that a dump does not replay.
+        for _ in range(2):
+            await group.execute(Bank.renew(text("argument"), packed, Pin(text("argument"))))
+            await group.snapshot()
+    await run("log dump sqlite --data-dir node --json")
+    assert '"pruned": true' in outputs["log dump sqlite --data-dir node --json"]
     attributes = [each.name for each in StateReader("backup").state().attributes()]
     for name in attributes:
         await run(f"state show {name} --from backup")
@@ -322,7 +334,10 @@ def release(*, exclude: bool) -> Any:
     account: Any = pydantic.create_model("Account", digest=(str, Field(exclude=exclude)))
 
     class Accounts(Machine, name="accounts"):
-        accounts: dict[int, account] = {}  # type: ignore[valid-type]  # It differs by release.
+        if TYPE_CHECKING:
+            accounts: dict[int, Any]
+        else:
+            accounts: dict[int, account] = {}
 
         @command
         def add(self, key: int, digest: bytes) -> None:

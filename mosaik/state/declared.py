@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Final
 
-from mosaik.encoding.masking import Declared, Parts, masked
+from mosaik.encoding.masking import Declared, Masked, Parts, masked
 from mosaik.encoding.text_classes import SECRET
 from mosaik.encoding.text_form import SECRET_LABEL
 from mosaik.schema.calls import tree
@@ -33,8 +33,18 @@ def _same(value: Any) -> Any:
     return value
 
 
+def _masked_row(of: Declared, value: Any) -> Any:
+    """Do `masked`, but start at the fields of a record, which makes an export faster."""
+    if value.__class__ is not Record or of.has_secret:
+        return masked(value, of)
+    fields = masked(value.fields, of.parts(value).other)
+    if fields is value.fields:
+        return value
+    return fields if isinstance(fields, Masked) else Record(value.type_name, fields)
+
+
 class Masks:
-    """Masks the values that were written under one record."""
+    """Masks the values that were written under one spec."""
 
     def __init__(self, recorded: SpecContents) -> None:
         self._recorded = recorded
@@ -59,7 +69,7 @@ class Masks:
         return self._unions[of]
 
     def _mask(self, of: Declared) -> Mask:
-        return partial(masked, of=of) if self._hides_any else _same
+        return partial(_masked_row, of) if self._hides_any else _same
 
     def of_attribute(self, name: str) -> Mask:
         """Return the mask of an attribute that is stored as one row."""
@@ -153,7 +163,7 @@ class _Stored(Declared):
         records = [it for it in self._of if isinstance(it, Reference) and it.name in tags]
         nothing = self._masks.union(())
         fields = Parts(nothing, self._fields(records or map(Reference, tags), {}, []), nothing)
-        return Parts(nothing, {"fields": _Fields(fields)}, nothing)
+        return Parts(nothing, {"type_name": nothing}, _Fields(fields))
 
     def _of_container(self, cls: Any) -> Parts:
         is_mapping, classes = issubclass(cls, Mapping), self._masks.schema.classes

@@ -107,7 +107,7 @@ class ChangedRows:
         self._covered = log.base.last_included.index if log.base else 0
         self._replay: Replay | None = None
         self._has_failed = False
-        #: An entry that the snapshot covers is masked by the snapshot's record.
+        #: An entry that the snapshot covers is masked by the snapshot's spec.
         self._of_base = UNRECORDED
         with suppress(msgspec.MsgspecError):
             if log.base is not None:

@@ -74,6 +74,7 @@ class _Annotated(Declared):
         return found
 
     def _of_record(self, cls: Any) -> Parts:
+        undescribed: str = getattr(cls, "__undescribed__", "")
         # The annotation has the type arguments of a generic class.
         records = [it for it in self._members if class_in(it) is cls] or [cls]
         types: dict[Any, list[Any]] = {}
@@ -83,8 +84,8 @@ class _Annotated(Declared):
                 types.setdefault(name, []).append(field.annotation)
         if is_model(cls):
             types[EXTRA_FIELDS] = [extra_type(cls)]
-        if hasattr(cls, "__undescribed__"):
-            types[cls.__undescribed__] = [_Undescribed]
+        if undescribed:
+            types[undescribed] = [_Undescribed]
         named: dict[Any, Declared | None] = {name: self._union(it) for name, it in types.items()}
         return Parts(self._union([]), named | dict.fromkeys(excluded_fields(cls)), self._union([]))
 

@@ -23,8 +23,8 @@ def masked_error(error: BaseException | None) -> BaseException | None:
     return _copy(error, {})
 
 
-def _links(error: BaseException) -> list[BaseException]:
-    members: Any = getattr(error, "exceptions", ()) if isinstance(error, BaseExceptionGroup) else ()
+def _links(error: Any) -> list[BaseException]:
+    members = error.exceptions if issubclass(error.__class__, BaseExceptionGroup) else ()
     return [each for each in (error.__cause__, error.__context__, *members) if each is not None]
 
 

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterable, Mapping, Set
 from copy import copy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
+from operator import methodcaller
 from types import NoneType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -20,6 +21,8 @@ MASK: Final = "**********"
 _SCALARS: Final = frozenset(
     (NoneType, bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta)
 )
+_PLAIN_SEQUENCES: Final = (list, tuple, set)
+_KEPT_MAPPINGS: Final[dict[Any, Any]] = {OrderedDict: OrderedDict, Counter: Counter}
 
 
 class Masked(str):
@@ -122,6 +125,10 @@ class _Walk:
             return Masked(MASK)
         if (kind := _kind_of(cls)) is None:
             return value
+        if cls in _PLAIN_SEQUENCES and _SCALARS.issuperset(map(type, value)):
+            _, named, other = of.parts(value)
+            if not named and not other.has_secret:  # This common case needs no bookkeeping.
+                return value
         place, results = (id(value), id(of)), self._results
         if place in self._entered and place not in results and kind.empty is not None:
             results[place] = value, kind.empty(value)  # The value contains itself.
@@ -159,19 +166,28 @@ class _Walk:
 @lru_cache(maxsize=1024)
 def _kind_of(cls: Any) -> _Kind | None:
     if issubclass(cls, Mapping):
-        return _Kind(cls.items, _build_mapping, None if cls.__hash__ else _empty_mapping, True)
+        return _Kind(
+            methodcaller("items"), _build_mapping, None if cls.__hash__ else _empty_mapping, True
+        )
     if issubclass(cls, list | deque):
         return _Kind(enumerate, _build_sequence, _empty_sequence)
     if issubclass(cls, tuple | Set):
         return _Kind(enumerate, _build_at_once)
     if is_model(cls):
         return _Kind(_split_model, _build_model, copy)
-    return _Kind(_split_record, _build_record, copy) if is_record(cls) else None
+    if not is_record(cls):
+        return None
+    names = [field.name for field in fields_of(cls)]
+    is_struct = hasattr(cls, "__struct_fields__")
+    assign = msgspec.structs.force_setattr if is_struct else object.__setattr__
+    has_slots = any(vars(base).get("__slots__") for base in cls.__mro__)
+    empty = copy if is_struct or has_slots else _copy_dict
+    return _Kind(partial(_split_record, names), partial(_build_record, names, assign), empty)
 
 
 def _empty_mapping(value: Any) -> Any:
     """A mask may not fit among the keys of a sorted mapping, so most become a plain dict."""
-    return value.__class__() if value.__class__ in (OrderedDict, Counter) else {}
+    return _KEPT_MAPPINGS.get(value.__class__, dict)()
 
 
 def _build_mapping(value: Any, empty: Any, parts: dict[Any, Any]) -> Any:
@@ -193,29 +209,36 @@ def _build_sequence(_value: Any, empty: Any, parts: dict[Any, Any]) -> Any:
 
 def _build_at_once(value: Any, _empty: None, parts: dict[Any, Any]) -> Any:
     cls = value.__class__
-    if issubclass(cls, tuple):
-        return cls._make(parts.values()) if hasattr(cls, "_make") else tuple(parts.values())
-    return frozenset(parts.values()) if cls.__hash__ else set(parts.values())
+    if issubclass(value.__class__, Set):
+        return frozenset(parts.values()) if cls.__hash__ else set(parts.values())
+    return getattr(cls, "_make", tuple)(parts.values())
 
 
 def _split_model(model: Any) -> Iterable[tuple[Any, Any]]:
-    return {**vars(model), EXTRA_FIELDS: model.__pydantic_extra__}.items()
+    return {**model.__dict__, EXTRA_FIELDS: model.__pydantic_extra__}.items()
 
 
 def _build_model(_model: Any, copied: Any, parts: dict[Any, Any]) -> Any:
-    vars(copied).clear()
+    copied.__dict__.clear()
     object.__setattr__(copied, EXTRA_FIELDS, parts.pop(EXTRA_FIELDS))
-    vars(copied).update(parts)
+    copied.__dict__.update(parts)
     return copied
 
 
-def _split_record(record: Any) -> Iterable[tuple[Any, Any]]:
-    return [(it.name, getattr(record, it.name, UNSET)) for it in fields_of(record.__class__)]
+def _copy_dict(record: Any) -> Any:
+    """Do `copy` for an object without slots, which is much faster."""
+    copied = object.__new__(record.__class__)
+    copied.__dict__.update(record.__dict__)
+    return copied
 
 
-def _build_record(record: Any, copied: Any, parts: dict[Any, Any]) -> Any:
-    is_struct = isinstance(copied, msgspec.Struct)
-    assign = msgspec.structs.force_setattr if is_struct else object.__setattr__
-    for field in fields_of(record.__class__):
-        assign(copied, field.name, parts.get(field.name, UNSET))
+def _split_record(names: list[str], record: Any) -> Iterable[tuple[Any, Any]]:
+    return [(name, getattr(record, name, UNSET)) for name in names]
+
+
+def _build_record(
+    names: list[str], assign: Callable[..., None], _record: Any, copied: Any, parts: dict[Any, Any]
+) -> Any:
+    for name in names:
+        assign(copied, name, parts.get(name, UNSET))
     return copied

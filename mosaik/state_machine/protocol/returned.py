@@ -20,6 +20,11 @@ class ReturnedReader(Protocol):
         """Why this code could not read the result of a command, by the class of its calls."""
         ...
 
+    @cached_property
+    def listed_records(self) -> Any:
+        """The annotation of the events that a watch without a type gets."""
+        ...
+
     def read_result(self, encoded: bytes, call: object) -> Any:
         """Decode the result or the rejection of a call, with the types of this code."""
         ...
