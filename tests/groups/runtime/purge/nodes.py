@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import Network, SnapshotPolicy
+from mosaik import Network, Operator, SnapshotPolicy
 from mosaik.config import MIN_ROW_MEMORY
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.purge.people import MARK, People
@@ -20,6 +20,8 @@ class Nodes:
         self.groups: dict[str, Any] = {}
         self.voters = 1
         self.settings: dict[str, Any] = {}
+        self.snapshots_url: str | None = None
+        self.backup_url: str | None = None
 
     async def start(self, *backends: str, machine: Any = People, **options: Any) -> Any:
         self.voters = max(self.voters, len(backends))
@@ -45,7 +47,8 @@ class Nodes:
                 network.groups()
                 .with_key(KEY)
                 .with_row_storage("file" if name == "sqlite" else "memory", memory=MIN_ROW_MEMORY)
-                .with_snapshots(SnapshotPolicy(keep=2))
+                .with_snapshots(SnapshotPolicy(keep=2, url=self.snapshots_url))
+                .with_backup(self.backup_url)
                 .with_consensus_config(config)
                 .with_state_machine(machine())
                 .with_log_storage(name)
@@ -54,6 +57,10 @@ class Nodes:
         for group in self.groups.values():
             await group.when().online()
         return self.groups[backends[0]]
+
+    def operator(self) -> Operator:
+        addresses = [each.addresses[0] for each in self.networks.values()]
+        return Operator("purge", bootstrap=addresses, key=KEY, timeout=60)
 
     async def stop(self, name: str) -> None:
         await self.networks.pop(name).close()
