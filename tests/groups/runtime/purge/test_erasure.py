@@ -152,15 +152,22 @@ async def backup_has_an_earlier_cluster(scene: Scene) -> None:
     await nodes.start("sqlite")
     await nodes.store_and_delete()
     await nodes.stop("sqlite")
-    shutil.rmtree(nodes.directory / "sqlite")
-    command = ["log", "restore", nodes.backup_url, "sqlite", "--new-cluster"]
-    command += ["--data-dir", str(nodes.directory / "sqlite")]
+    data_dir = nodes.directory / "sqlite"
+    (data_dir / "key").rename(nodes.directory / "key")
+    shutil.rmtree(data_dir)
+    data_dir.mkdir(0o700)
+    (nodes.directory / "key").rename(data_dir / "key")
+    command = [
+        "log",
+        "restore",
+        nodes.backup_url,
+        "sqlite",
+        "--new-cluster",
+        "--yes",
+        f"--data-dir={data_dir}",
+    ]
     await asyncio.to_thread(subprocess.run, [sys.executable, "-m", "mosaik", *command], check=True)
     await nodes.start("sqlite")
-    # The restored node has a new key, so its predecessor is a former member.
-    async with nodes.operator() as operator:
-        (former,) = [each for each in (await operator.purge_status()).members if each.is_former]
-        await operator.forget(former.peer)
 
 
 Arrange = Callable[[Scene], Awaitable[None]]
