@@ -178,7 +178,8 @@ def _describe(path: Path, stores: Iterable[ManifestEntry]) -> str:
         if _is_in_store(path, entry.url):
             return (
                 f"{_shorten(path)} is in the store of group {entry.group[:10]}; run that group in the "
-                "same process, and delete any stale copy of a log there with `mosaik log reset`"
+                "same process. If it runs, the store has a stale copy of a log: move the group out with "
+                "`mosaik log copy`, and delete the store"
             )
     return f"{_shorten(path)} was not rewritten; {_REMOVE}"
 

@@ -124,7 +124,6 @@ async def check_stale_log_in_another_store(nodes: Nodes) -> None:
     assert all("copy.db" in each and "stale copy" in each for each in report.obstacles), (
         report.obstacles
     )
-    print(report.obstacles)
 
 
 @pytest.mark.slow
