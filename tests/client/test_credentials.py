@@ -30,7 +30,15 @@ from mosaik.admin.restore import restore_store
 from mosaik.client.connection import authenticate
 from mosaik.config import ClientsSection
 from mosaik.encoding.codec import Codec
-from mosaik.errors import ConfigError, DialError, GroupError, InvalidTicket, Offline, WrongKey
+from mosaik.errors import (
+    AdminDisabled,
+    ConfigError,
+    DialError,
+    GroupError,
+    InvalidTicket,
+    Offline,
+    WrongKey,
+)
 from mosaik.groups.clients import admission, operator_protocol, wire
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Kind, Outcome, Reply, Request
@@ -260,6 +268,22 @@ async def test_reader_and_writer_cannot_administer_or_back_up(
         for call in (operator.status(), operator.upgrade(), operator.backup(tmp_path)):
             with pytest.raises(PermissionDenied, match="needs the role operator"):
                 await call
+
+
+@pytest.mark.parametrize(
+    ("key", "allow_admin"),
+    [(READER, True), (WEB, True), (OPS, False), (KEY, False)],
+    ids=["read", "write", "operator", "group key"],
+)
+async def test_purge_needs_an_operator_and_allow_admin(
+    key: GroupKey | Credential, allow_admin: bool
+) -> None:
+    limits = ClientsSection(allow_admin=allow_admin)
+    async with member(Counter(), limits) as node, operator_of(node, key=key) as operator:
+        before = await settled(node)
+        with pytest.raises(PermissionDenied if allow_admin else AdminDisabled):
+            await operator.purge()
+        assert await settled(node) == before
 
 
 async def test_operator_role_administers_but_cannot_revoke(tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ from mosaik.schema.model import Schema
 from mosaik.state import State, StateReader
 from mosaik.state.export import table
 from tests.client.member import member
+from tests.platforms import needs_posix
 
 SECRET = pydantic.SecretStr("hunter2")
 AT = datetime(2026, 3, 1, tzinfo=UTC)
@@ -140,6 +141,12 @@ async def test_unfinished_index_is_not_exported(reader: StateReader) -> None:
     rows = state._attributes.rows
     rows.apply(start_sweeps(rows, [Sweep(SweepKind.INDEX, "by_who", "orders", 1)], 0))
     assert Path("out/by_who.csv") not in state.export("out", format="csv")
+
+
+@needs_posix("file modes")
+async def test_exported_file_is_private_to_its_owner(reader: StateReader) -> None:
+    (path,) = reader.state().export("out", "total")
+    assert path.stat().st_mode & 0o077 == 0
 
 
 async def test_failed_export_leaves_no_file_and_replaces_none(
