@@ -106,6 +106,7 @@ nav:
       - reference/tasks.md
       - reference/types.md
       - reference/upgrades.md
+      - reference/rows-on-disk.md
       - reference/row-files.md
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
@@ -175,6 +176,7 @@ nav:
           - reference/api/state.md
           - reference/api/monitoring.md
       - reference/groups.md
+      - reference/many-groups.md
       - reference/clients.md
       - reference/blocking.md
       - reference/streams.md
@@ -200,6 +202,7 @@ nav:
       - explanation/storage.md
       - explanation/snapshots.md
       - explanation/backups.md
+      - explanation/leases.md
       - explanation/versions.md
       - explanation/failed-commands.md
       - explanation/storage-faults.md
