@@ -1,4 +1,4 @@
-"""State machines: the protocol, `Machine`, and the built-in machines.
+"""The state machines that applications use: `Machine`, and the built-in `Counter`, `Map` and `KeyValue`.
 
 * `StateMachine` is all that a group needs. It and `NoOp` are defined in `mosaik.state_machine`.
 * `machine/` has `Machine`: a plain class whose commands run on the leader alone. The log holds their
@@ -40,13 +40,13 @@ __all__ = [
     "Command",
     "Counter",
     "Event",
+    "Hasher",
     "IndexOf",
     "KeyValue",
     "Local",
     "LogId",
     "Machine",
     "MachineContext",
-    "Hasher",
     "Map",
     "NoOp",
     "Query",

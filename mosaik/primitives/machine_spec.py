@@ -1,4 +1,4 @@
-"""The log's spec of the state machine version in force, and of that version's command schema."""
+"""`MachineSpec`: the version and the schema of a group's state machine, as its log records them."""
 
 from collections.abc import Iterable
 from typing import Annotated, Any, Final

@@ -1,8 +1,13 @@
-"""The schema of a `Machine`, and its comparison between releases. It needs no class of the application.
+"""Describe a `Machine` as plain data, and compare two such schemas without the application's classes.
 
 * `model` describes all that a machine stores or passes, and `wire` how its calls are encoded.
-* `compare` lists the differences between two descriptions, and `verdicts` says what each one needs.
+* `compare` lists the differences between two schemas, and `verdicts` says what each one needs.
   They use `subtyping` and `renames`.
 * `calls/` rewrites encoded calls for a receiver with other code.
-* `recorded` reads and writes the description in the log.
+* `spec` reads and writes the `MachineSpec` in the log, whose `contents` are a schema with its defaults and
+  its `history`. `spec_changes` says in words how two of those differ.
+
+A *call* is an encoded command, query or task with its arguments. A *part* of a call is an argument, a field
+or the items of a container. A *tag* is the name under which a class is stored. A *mark* is an annotation in
+the application's code, such as `Since` or `Retired`.
 """

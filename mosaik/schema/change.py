@@ -1,4 +1,4 @@
-"""`SchemaChange`: one difference between the code of a `Machine` and the schema that is recorded."""
+"""`SchemaChange`: one difference between a `Machine`'s code and the schema in the log, with its verdict."""
 
 from collections.abc import Iterable
 from enum import StrEnum
@@ -24,7 +24,7 @@ class Verdict(StrEnum):
 
 
 class SchemaChange(NamedTuple):
-    """A change in the application's words.
+    """One difference between two schemas, worded for the application's developer.
 
     Attributes:
         text: What has changed, such as "field Order.note" or "field Order.fax was removed".
@@ -45,16 +45,16 @@ class SchemaChange(NamedTuple):
 
 
 class RowDoesNotFit(ConfigError):
-    """The stored data does not allow a change. The message quotes a key at most, so a status may show it."""
+    """A stored row prevents a schema change. The message quotes at most a key, so a status may show it."""
 
 
 def addition(text: str, *, ends_rollback: bool = True) -> SchemaChange:
-    """Return an addition."""
+    """Return a change with the verdict `ADDITION`, which takes effect once every member has it."""
     return SchemaChange(Verdict.ADDITION, text, ends_rollback=ends_rollback)
 
 
 def needs_mark(text: str, advice: str) -> SchemaChange:
-    """Return a change that a node refuses."""
+    """Return a change with the verdict `NEEDS_MARK`, for which a node refuses the code."""
     return SchemaChange(Verdict.NEEDS_MARK, text, advice)
 
 

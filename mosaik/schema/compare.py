@@ -1,4 +1,4 @@
-"""Lists the differences between two descriptions of a machine. `verdicts` judges them.
+"""List the differences between two schemas of a machine. `verdicts` says which of them are safe.
 
 Theory of operation
 -------------------
@@ -50,7 +50,7 @@ from mosaik.schema.subtyping import uncovered
 
 
 class Kind(Enum):
-    """The kinds of changes. `verdicts` has the words for each."""
+    """The kinds of schema changes. `verdicts` has the verdict and the message for each."""
 
     ADDED = auto()
     FIELD_ADDED = auto()
@@ -114,7 +114,7 @@ class Kind(Enum):
 
 
 class Change(NamedTuple):
-    """One difference.
+    """One difference between two schemas, before it has a verdict.
 
     Attributes:
         subject: What has changed, in the words of the code, such as "field Order.note".
@@ -138,7 +138,7 @@ class Change(NamedTuple):
 
 
 def compare(machine: str, old: Schema, new: Schema, history: History, version: int) -> list[Change]:
-    """Return the changes from `old`, which is in force in `version`, to the code that `new` describes."""
+    """Return the changes from the schema `old`, in force at `version`, to the code's schema `new`."""
     renames = find_renames(old, new, history)
     changes = [
         Change(Kind.CLASS_RENAMED, f"class {tag}", tag, to, roles=old.roles[tag] & NAMED)
@@ -176,7 +176,7 @@ class _Comparison:
             )
 
     def _tagged(self, tag: str) -> Iterator[Change]:
-        """Compare the classes with a tag in the roles that both have. One may be missing."""
+        """Compare the old and the new class with this tag. Either schema may lack it."""
         old, new = self._old.classes.get(tag), self._new.classes.get(tag)
         before, after = (each.roles.get(tag, NO_ROLE) for each in (self._old, self._new))
         kept, gained = before & after & NAMED, self._live.roles.get(tag, NO_ROLE) & ~before & NAMED
@@ -269,7 +269,10 @@ class _Comparison:
         *,
         field_roles: Role = NO_ROLE,
     ) -> Iterator[Change]:
-        """`field_roles` are all those of a field or an attribute that another one could replace."""
+        """Compare the old and the new type at a path.
+
+        `field_roles` are the roles of its field or attribute, if another one could replace that.
+        """
         roles = Role.STORED if Role.STORED in roles else NAMED
         for where, before, after in converted_positions(old, new, path) if old != new else ():
             subject = f"the type of {where}"
@@ -299,7 +302,10 @@ class _Comparison:
                 yield Change(Kind.WIDENED, subject, new=spell(gained))
 
     def _has_no_union(self, lost: list[Alternative], gained: list[Alternative]) -> bool:
-        """An index or a backfill takes no union of containers, and a key none of two enums."""
+        """Return True if the lost and the gained types cannot share a union as a step of the change.
+
+        An index or a backfill takes no union of containers, and a key no union of two enums.
+        """
         sides = (self._old, lost), (self._new, gained)
         has_enums = all(
             any(schema.classes[tag].members for tag in filter(None, map(tag_of, side)))
@@ -313,7 +319,7 @@ class _Comparison:
         return is_named and not self._old.roles.get(tag, NO_ROLE) & roles
 
     def _changes_enum_values(self, old: Type, new: Type) -> bool:
-        """Return True if code would get a value for a member, or a member that does not equal its value."""
+        """Return True if a change of ``use_enum_values`` makes code read something that compares unequal."""
         for tag in set(map(tag_of, old)) & set(map(tag_of, new)) & self._new.classes.keys():
             had_values, has_values = EnumValue(tag) in old, EnumValue(tag) in new
             if had_values != has_values and (had_values or not self._new.classes[tag].scalar):
@@ -404,7 +410,10 @@ class _Comparison:
         roles: Role,
         named: Role,
     ) -> Iterator[Change]:
-        """A value keeps its meaning in all `roles`. In the `named` ones, so does the name of a member."""
+        """Compare the members of an enum.
+
+        A value must keep its meaning in all `roles`, and a member's name must keep it in the `named` ones.
+        """
         reserved = self._history.removed_members.get(tag, {})
         known = reserved | {name: each.value for name, each in old.items()}
         for name in sorted(known.keys() & new.keys()):
@@ -439,7 +448,7 @@ class _Comparison:
 
 
 class _Arguments:
-    """Compares the commands and tasks, or the queries, with the `old` ones."""
+    """Compares the encoded arguments in two trees of commands and tasks, or of queries."""
 
     def __init__(self, machine: str, old: Tree, role: Role) -> None:
         self._machine = machine
@@ -508,7 +517,7 @@ class _Arguments:
             yield self._change(Kind.RETIRED if new.retired else Kind.ADDED, new)
 
     def _omission(self, old: Part, new: Part) -> Iterator[Change]:
-        """Compare where a part is in its record, and when senders leave it out."""
+        """Compare a part's index in an array, whether it is optional, and when senders omit it."""
         before, after = old.slot, new.slot
         if before.position != after.position:
             yield self._change(Kind.MOVED, new)
@@ -549,7 +558,10 @@ class _Arguments:
                 yield self._change(Kind.WIDENED, new, new=what)
 
     def _meanings(self, old: Part, new: Part) -> Iterator[Change]:
-        """A call holds only the value of an enum's member. `_members` compares an enum that stays."""
+        """Report each encoded value that now stands for a differently named member of another enum.
+
+        `_members` compares an enum that both schemas have.
+        """
         for label in sorted(old.meanings.keys() & new.meanings.keys()):
             before, after = old.meanings[label], new.meanings[label]
             if before.tag != after.tag and {*before.names}.isdisjoint(after.names):

@@ -1,4 +1,4 @@
-"""`SpecContents`: all that a spec of the log says about a `Machine`."""
+"""`SpecContents`: the schema, defaults and history of a `Machine`, as its spec in the log holds them."""
 
 from mosaik.schema.history import History
 from mosaik.schema.model import Schema
@@ -6,7 +6,7 @@ from mosaik.schema.node import Node
 
 
 class EncodedDefaults(Node, frozen=True):
-    """The values of what rows and calls leave out.
+    """The encoded defaults of attributes, fields and arguments, as the log records them.
 
     Attributes:
         attributes: The effects that would store each, which a reader without the code can show.
@@ -20,7 +20,7 @@ class EncodedDefaults(Node, frozen=True):
 
 
 class SpecContents(Node, frozen=True):
-    """The schema on which the members have agreed, and what the group has added to it.
+    """A `Machine`'s agreed schema, with the defaults and the history that its group has recorded.
 
     Attributes:
         schema: None if code of a later version wrote the spec, because that need not mark what it adds.
@@ -36,5 +36,5 @@ class SpecContents(Node, frozen=True):
 
     @property
     def calls(self) -> Schema:
-        """A description that has the arguments in force."""
+        """The schema that describes the arguments in force: `schema`, or else `marked`."""
         return self.schema or self.marked or Schema()

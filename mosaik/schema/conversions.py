@@ -1,4 +1,4 @@
-"""The changes of a type that need no `migrate`, because each value has an equal one of the new type.
+"""Recognize the type changes that mosaik converts by itself, without the application's `migrate`.
 
 A text becomes the member of a `StrEnum` that has it as its value, and a dict becomes a `Table`.
 """
@@ -21,12 +21,12 @@ from mosaik.schema.subtyping import matching_positions, uncovered
 
 
 def is_text(each: Alternative) -> bool:
-    """Return True for `str`, and for a `Literal` of it."""
+    """Return True if a member of a union is `str` or a `Literal` text."""
     return each == "str" or (isinstance(each, Constant) and each.of == "str")
 
 
 def is_text_enum(schema: Schema, each: Alternative) -> bool:
-    """Return True if an alternative names an enum whose members are texts."""
+    """Return True if a member of a union is an enum that derives from `str`."""
     cls = schema.classes.get(tag_of(each))
     return cls is not None and cls.kind is ClassKind.ENUM and cls.scalar == "str"
 
@@ -42,14 +42,14 @@ def is_table(each: Alternative) -> bool:
 
 
 def convertible(lost: list[Alternative], after: Type, new: Schema) -> list[Alternative]:
-    """Return those alternatives that a type has lost whose values can become values of the type `after`."""
+    """Return the union members in `lost` whose values mosaik can convert to the type `after`."""
     has_enum = any(is_text_enum(new, each) for each in after)
     has_table = any(map(is_table, after))
     return [it for it in lost if (has_enum and is_text(it)) or (has_table and is_dict(it))]
 
 
 def converted_positions(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
-    """Do `matching_positions`, and go on into the arguments of a dict that becomes a `Table`."""
+    """Yield what `matching_positions` does, and also pair the keys and values of a dict turned `Table`."""
     for position, before, after in matching_positions(old, new, path):
         yield position, before, after
         dicts = [it for it in uncovered(before, after) if isinstance(it, Container) and is_dict(it)]
@@ -61,7 +61,7 @@ def converted_positions(old: Type, new: Type, path: str = "") -> Iterator[tuple[
 
 
 def new_tables(old: Schema, new: Schema) -> set[str]:
-    """Name the attributes that were a dict, and are a `Table`."""
+    """Return the names of the attributes that are a dict in `old` and a `Table` in `new`."""
     types = (
         (name, it.type, new.attributes.get(name, it).type) for name, it in old.attributes.items()
     )
@@ -89,7 +89,7 @@ def _converted_classes(old: Schema, new: Schema) -> set[str]:
 
 
 def converts_returned(old: Schema, new: Schema) -> bool:
-    """Return True if a result, an event or a rejection of one schema may need a conversion to the other."""
+    """Return True if results, events or rejections written under `old` need conversion under `new`."""
     results = [
         (it.result, new.calls[name].result) for name, it in old.calls.items() if name in new.calls
     ]
@@ -99,7 +99,7 @@ def converts_returned(old: Schema, new: Schema) -> bool:
 
 
 def converted_attributes(old: Schema, new: Schema) -> set[str]:
-    """Name the attributes that may hold a value to convert."""
+    """Return the names of the attributes whose stored values may need conversion under `new`."""
     tags = _converted_classes(old, new)
     names: set[str] = set()
     for name, before in old.attributes.items():

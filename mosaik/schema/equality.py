@@ -1,4 +1,4 @@
-"""Finds the classes in keys, and the edits after which other keys than before are equal.
+"""Find the classes that are used as keys, and the edits that change which keys are equal.
 
 Keys that become equal merge into one entry. A key that no longer equals what it did is not found.
 """
@@ -14,7 +14,7 @@ _SETS: Final = ("set", "frozenset", "Set", "MutableSet")
 
 
 def key_classes(schema: Schema) -> set[str]:
-    """Return the tags of the classes in the keys of attributes. Their values decide where the rows are."""
+    """Return the tags of the classes in the keys of attributes. Their values determine the sort keys."""
     keys = [
         each.arguments[0]
         for attribute in schema.attributes.values()
@@ -25,14 +25,14 @@ def key_classes(schema: Schema) -> set[str]:
 
 
 def item_classes(schema: Schema) -> set[str]:
-    """Return the tags of the classes within the items of sets. Their fields keep those items apart."""
+    """Return the tags of the classes that occur within the items of stored sets."""
     stored = schema.reachable(each.type for each in schema.attributes.values())
     sets = (each for each in stored if isinstance(each, Container) and each.name in _SETS)
     return set(map(tag_of, schema.reachable(each.arguments[0] for each in sets)))
 
 
 def equality_changes(tag: str, old: Schema, new: Schema) -> Iterator[tuple[str, str, str]]:
-    """Yield what compares otherwise in a class that keys have, with the old and the new way."""
+    """Yield each change in how a class that is used as a key compares, as (subject, old, new)."""
     if tag not in new.classes or not (changes := [*_differences(tag, old, new)]):
         return
     if all(tag in map(tag_of, each.reachable(_keys(each))) for each in (old, new)):
@@ -63,7 +63,7 @@ def _differences(tag: str, old: Schema, new: Schema) -> Iterator[tuple[str, str,
 
 
 def _compared(cls: Class, other: Class) -> list[str]:
-    """Name the compared fields that both classes have. A new one is the same in all earlier values."""
+    """Return the names of the fields that `cls` compares for equality, and that `other` has too."""
     return [name for name, it in cls.fields.items() if it.is_compared and name in other.fields]
 
 

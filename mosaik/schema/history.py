@@ -15,7 +15,7 @@ from mosaik.schema.wire import DeletedParts
 
 
 class History(Node, frozen=True):
-    """Only a group has this. A schema file knows one release.
+    """The names and values that a group's earlier schemas have used. A schema file has no history.
 
     Attributes:
         former_tags: The present tag of a class, by each that it had before.
@@ -34,7 +34,7 @@ class History(Node, frozen=True):
     has_converted: bool = False
 
     def after(self, old: Schema, new: Schema) -> History:
-        """Return the history once one schema has replaced another. Both have the same tags."""
+        """Return this history plus what `new` removes from `old`. Apply any renames to `old` first."""
         classes, members = dict(self.removed_classes), dict(self.removed_members)
         before, after = (each.tags_with(Role.STORED | Role.RETURNED) for each in (old, new))
         for tag, cls in old.classes.items():

@@ -1,4 +1,4 @@
-"""`Schema`: all that a `Machine` stores or passes, as plain data.
+"""`Schema`: the attributes, calls and classes of a `Machine`, described as plain data.
 
 It is a function of the code alone. Members agree on it, the log records it, and `mosaik schema dump` writes
 it. Every key is a stored name. A `label` is the name in the code, where that is another one, and serves only
@@ -30,7 +30,7 @@ DICT_KINDS: Final = ("dict", "OrderedDict", "defaultdict", "Counter")
 
 
 class Role(Flag):
-    """What a machine does with the values of a type. That decides which edits are safe."""
+    """How a machine uses a type: stored, sent or returned. The role decides which edits are safe."""
 
     #: In an attribute.
     STORED = auto()
@@ -76,7 +76,7 @@ class Constant(Node, frozen=True, tag="literal", tag_field="is"):
 
 
 class Variable(Node, frozen=True, tag="variable", tag_field="is"):
-    """In a generic class, the type argument at a position."""
+    """A type variable of a generic class, identified by its index among the class's parameters."""
 
     position: int
 
@@ -106,7 +106,7 @@ class Field(Node, frozen=True):
 
     @property
     def retired_by(self) -> int:
-        """The result of `retired_of`."""
+        """The version that retires this field, `UNVERSIONED` for a plain `Retired()`, or else `NEVER`."""
         return UNVERSIONED if self.retired is True else self.retired or NEVER
 
 
@@ -123,7 +123,7 @@ class Index(Node, frozen=True):
 
 
 class Options(Node, frozen=True):
-    """How the dict or deque behaves that is an attribute's default.
+    """The kind, `maxlen` and default factory of the dict or deque that is an attribute's default.
 
     A `factory` that is a function has no lasting name. It is called ".NAME", after the first attribute whose
     default has it.
@@ -150,7 +150,7 @@ class Attribute(Field, frozen=True):
 
 
 class Member(Node, frozen=True):
-    """A member of an enum. `value` is the `repr` that identifies it, or "" if only its name does.
+    """A member of an enum. `value` is its value's `repr`, or "" if only the name identifies it.
 
     Attributes:
         compares_as: Without a `value`, what it is as a key if that is not its own name. For an alias, that
@@ -184,7 +184,7 @@ class ClassKind(StrEnum):
 
 
 class Class(Node, frozen=True):
-    """A class that an annotation names.
+    """The description of an application's class that occurs in a machine's annotations.
 
     Attributes:
         scalar: The standard class that it derives from, such as "str" for a `StrEnum`.
@@ -211,7 +211,7 @@ class Class(Node, frozen=True):
 
 
 class CallKind(StrEnum):
-    """What a call runs. A backfill is a command."""
+    """Whether a call is a command, a query or a task. A backfill counts as a command."""
 
     COMMAND = "command"
     QUERY = "query"
@@ -232,7 +232,9 @@ class Call(Node, frozen=True):
 
 
 class Schema(Node, frozen=True, dict=True):
-    """The attributes and the calls by name, and all their classes by tag.
+    """The description of a machine: its attributes and calls by name, and its classes by *tag*.
+
+    A tag is the name under which a class is stored.
 
     Attributes:
         calls: The name of a task starts with `TASK_PREFIX`.
@@ -266,13 +268,13 @@ class Schema(Node, frozen=True, dict=True):
 
     @cached_property
     def returns_any(self) -> bool:
-        """Whether the result of a command or a rejection may hold any stored class too."""
+        """Whether a command's result or a rejection contains `Any`, and so may hold any stored class."""
         results = (each.result for each in self.calls.values() if not each.is_query)
         return ANY in self.reachable([self.rejections, *results])
 
     @property
     def forms(self) -> dict[str, tuple[Form, ...]]:
-        """The `wire` of each class, by its tag."""
+        """How calls encode each class (`Class.wire`), by the class's tag."""
         return {tag: each.wire for tag, each in self.classes.items()}
 
     def _sent(self, calls: list[Call]) -> set[str]:
@@ -280,7 +282,10 @@ class Schema(Node, frozen=True, dict=True):
         return {*map(tag_of, declared), *forms_within((it.wire for it in calls), self.forms)}
 
     def _returned(self, types: list[Type], calls: list[Call]) -> set[str]:
-        """`Any` may hold an instance of each class that the calls name."""
+        """Return the tags of the classes within some result types.
+
+        `Any` stands for every class that the `calls` name.
+        """
         if ANY in (found := self.reachable(types)):
             named = self.reachable(of for it in calls for of in (it.result, *it.arguments.values()))
             dicts = {tag for tag, it in self.classes.items() if it.kind is ClassKind.TYPED_DICT}
@@ -293,21 +298,21 @@ class Schema(Node, frozen=True, dict=True):
 
     @cached_property
     def state(self) -> Schema:
-        """What rows may hold: the attributes and their classes."""
+        """The part of this schema that describes the rows: the attributes and their classes."""
         stored = (tag for tag, roles in self.roles.items() if Role.STORED in roles)
         return Schema(self.attributes, {it: replace(self.classes[it], wire=()) for it in stored})
 
     def without_unused(self) -> Schema:
-        """Return the schema without the classes that have no role."""
+        """Return the schema without the classes that no attribute, call, event or rejection uses."""
         return replace(self, classes={it: self.classes[it] for it in self.roles if self.roles[it]})
 
     def without_queries(self) -> Schema:
-        """Return what the log may hold."""
+        """Return the schema without its queries, and without the classes that only queries use."""
         calls = {name: each for name, each in self.calls.items() if not each.is_query}
         return replace(self, calls=calls).without_unused()
 
     def only_arguments(self) -> Schema:
-        """Return the commands and tasks without their results, and the classes of their arguments."""
+        """Return a schema of just the arguments of commands and tasks, with their classes."""
         calls = self.without_queries().calls.items()
         calls_only = {name: Call(it.kind, it.arguments, wire=it.wire) for name, it in calls}
         return Schema(classes=self.classes, calls=calls_only).without_unused()
@@ -326,7 +331,7 @@ class Schema(Node, frozen=True, dict=True):
         return cls.is_secret or (cls.kind is ClassKind.OPAQUE and is_named)
 
     def reachable(self, types: Iterable[Type]) -> set[Alternative]:
-        """Return the alternatives within some types, and within the classes that those name."""
+        """Return every union member that occurs in some types, or in the fields of their classes."""
         found: set[Alternative] = set()
         pending = list(types)
         while pending:
@@ -337,7 +342,7 @@ class Schema(Node, frozen=True, dict=True):
         return found
 
     def without_retired(self, version: int = UNVERSIONED) -> Schema:
-        """Return the schema without what a version has retired, by default without all that is marked.
+        """Return the schema without the attributes and fields retired up to `version` (by default, all).
 
         The `wire` of calls keeps what is retired, because older callers still send it.
         """
@@ -370,7 +375,7 @@ def unions_within(of: Type) -> Iterator[Type]:
 
 
 def bound_type(of: Type, arguments: tuple[Type, ...]) -> Type:
-    """Return the type of a generic class's field with the type arguments in place."""
+    """Return the type of a generic class's field, with each type variable replaced by its argument."""
     if not arguments:
         return of
     bound: list[Alternative] = []
@@ -386,14 +391,14 @@ def bound_type(of: Type, arguments: tuple[Type, ...]) -> Type:
 
 
 def tag_of(alternative: Alternative) -> str:
-    """Return the tag of the class that an alternative names, or ""."""
+    """Return the tag of the class that a member of a union refers to, or "" for a standard type."""
     if isinstance(alternative, Constant):
         return tag_of(alternative.of)
     return alternative.name if isinstance(alternative, Reference | EnumValue) else ""
 
 
 def spell(of: Iterable[Alternative]) -> str:
-    """Return a type as an annotation would have it."""
+    """Return a type as the text of an annotation, such as ``list[Order] | None``."""
     return " | ".join(map(_spell, of))
 
 

@@ -1,7 +1,7 @@
-"""`Node`, the base class of the parts of a description."""
+"""`Node`, the base class of the structs of which a `Schema` consists."""
 
 import msgspec
 
 
 class Node(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A part of a description. What a reader does not know is an error, and is never skipped."""
+    """An immutable struct within a `Schema`. Decoding refuses an unknown field instead of skipping it."""

@@ -1,4 +1,4 @@
-"""Finds the classes that a release has renamed without a mark, and gives a schema their new tags.
+"""Detect the classes that a release has renamed without `__tag__`, and apply the renames to a schema.
 
 A class is renamed only if its position says so: the old class is gone, a new one is in its position, and
 neither shares a union with another class. Its fields prove nothing, because `Delivered(at)` looks like
@@ -40,7 +40,7 @@ Renames = Mapping[str, str]
 
 
 def find_renames(old: Schema, new: Schema, history: History) -> Renames:
-    """Return the classes of `old` that have another tag in `new`. What the log holds decides first."""
+    """Map the old tag of each renamed class to its new one. Uses in the log outrank those in queries."""
     renames = _find(old, new, history, Role.STORED | Role.RETURNED)
     of_queries = _find(renamed_schema(old, renames), new, history, NAMED)
     return renames | {tag: it for tag, it in of_queries.items() if tag not in renames.values()}
@@ -66,7 +66,7 @@ def _find(old: Schema, new: Schema, history: History, roles: Role) -> dict[str, 
 
 
 def _only_in(schema: Schema, other: Schema, roles: Role) -> set[str]:
-    """Return the classes with some of these roles that have none of those in the other schema.
+    """Return the tags of the classes that have one of `roles` in `schema`, but not in `other`.
 
     An enum that stays does not count, because its values must keep their meaning in each role.
     """
@@ -115,12 +115,12 @@ def _classes_at_one_position(old: Schema, new: Schema, roles: Role) -> Iterator[
 
 
 def renamed_keys(by_tag: Mapping[str, T], renames: Renames) -> dict[str, T]:
-    """Return a mapping whose keys are the new tags."""
+    """Return a copy of a mapping by class tag, with each renamed tag replaced by the new one."""
     return {renames.get(tag, tag): each for tag, each in by_tag.items()}
 
 
 def renamed_history(history: History, renames: Renames) -> History:
-    """Return a history that has the new tags, and the old ones among its `former_tags`."""
+    """Return a history with the renames applied, and each old tag added to its `former_tags`."""
     former = {old: renames.get(tag, tag) for old, tag in history.former_tags.items()} | {**renames}
     return replace(
         history,
@@ -131,7 +131,7 @@ def renamed_history(history: History, renames: Renames) -> History:
 
 
 def renamed_schema(schema: Schema, renames: Renames) -> Schema:
-    """Return a schema that has the new tags."""
+    """Return a schema in which each renamed class, and each reference to it, has the new tag."""
     if not renames:
         return schema
     # A class that only calls have may be in the way.

@@ -1,4 +1,4 @@
-"""Reads and writes `MachineSpec.contents`, which is a `SpecContents` as JSON."""
+"""Read and write the JSON document in `MachineSpec.contents`, which decodes to a `SpecContents`."""
 
 from functools import lru_cache
 from typing import Final
@@ -18,7 +18,7 @@ _decode: Final = lru_cache(maxsize=16)(msgspec.json.Decoder(SpecContents).decode
 
 
 def contents_of(spec: MachineSpec) -> SpecContents:
-    """Return the contents, which are shared. Those of a plain `StateMachine` are empty."""
+    """Decode a spec's contents. The result is cached, and is empty for a plain `StateMachine`."""
     return _decode(spec.contents or b"{}")
 
 
@@ -44,7 +44,7 @@ def for_clients(spec: MachineSpec) -> MachineSpec | None:
 
 
 def call_defaults_of(spec: MachineSpec) -> dict[str, bytes]:
-    """Return what a command gets for a part that it lacks, by that part's path in the schema."""
+    """Return the recorded defaults of the arguments and fields that a command may omit, by path."""
     return contents_of(spec).defaults.arguments
 
 
@@ -55,7 +55,7 @@ def revision_of(spec: MachineSpec) -> int:
 
 @lru_cache(maxsize=16)
 def structure_of(spec: MachineSpec) -> bytes:
-    """Return the digest on which members agree. It covers all that the comparison reads of their code."""
+    """Return a digest of a spec's version and schema, without its defaults. Members compare these."""
     contents = contents_of(spec)
     parts = spec.version, spec.schema, spec.is_of_machine, contents.schema, contents.marked
     return bytes(Digest.hash(_encode(parts)))

@@ -1,4 +1,4 @@
-"""The verdict and the words for each kind of change. A change gets the strictest verdict of its roles."""
+"""Give each kind of schema change a verdict and a message. The strictest of a change's roles decides."""
 
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -10,8 +10,10 @@ from mosaik.schema.model import Role
 
 
 class _Rule(NamedTuple):
-    """The texts are formatted with a `Change`, the `version` in force, the `next` one, and the
-    remedy that works for any change of a call `instead`.
+    """The verdict and the message templates for one kind of change.
+
+    The templates can use the fields of a `Change`, the `version` in force and the `next` one. `instead` is
+    the remedy that works for any change of a call.
     """
 
     verdict: Verdict
@@ -374,7 +376,7 @@ _OF_LOG: Final = Role.STORED | Role.SENT | Role.RETURNED
 
 
 def judge(change: Change, version: int, default_flaw: Callable[[str, str], str]) -> SchemaChange:
-    """Return the verdict on a change while a version is in force.
+    """Return a change's verdict and message, given the machine version in force.
 
     `default_flaw` says why the default of a new field cannot stand for the earlier values, or returns "".
     That is no part of the schema, because it calls the field's factory.
@@ -417,7 +419,10 @@ def _rule(kind: Kind, role: Role, *, has_flaw: bool) -> _Rule:
 
 
 def _for_query(rule: _Rule, kind: Kind) -> _Rule:
-    """Nothing holds a query or its result, so a change can fail only a client with other code."""
+    """Relax a rule for a change that affects only queries.
+
+    No query or query result is stored, so the change can fail only a client with other code.
+    """
     if rule.verdict is Verdict.ADDITION and kind is not Kind.RETIRED:
         return _Rule(Verdict.FREE, f"{rule.text} was added")
     is_harmless = rule.verdict is Verdict.FREE and kind not in (

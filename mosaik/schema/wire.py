@@ -27,7 +27,7 @@ class Retirement(Node, frozen=True):
 
 
 class Nested(Node, frozen=True):
-    """A record within a call: the `form` with this number of the class `name`, and its tag in a union."""
+    """A reference to a record class in a call: the class's tag, its `Form` number and its union tag."""
 
     name: str
     form: int = 0
@@ -36,7 +36,7 @@ class Nested(Node, frozen=True):
 
 
 class Slot(Node, frozen=True):
-    """An argument, a field, or the items of a container. Its `labels`, `enums` and `records` form a union.
+    """The encoded type of an argument, field or container item: a union of `labels`, `enums` and `records`.
 
     Attributes:
         labels: Its scalars, containers and literals, with their constraints; see `mosaik.encoding.labels`.
@@ -65,7 +65,7 @@ ShortSlot: TypeAlias = Slot | str
 
 
 class Form(Node, frozen=True):
-    """How calls encode a class. A generic one has a form for each choice of its type arguments.
+    """How calls encode one class. A generic class has one `Form` for each choice of type arguments.
 
     Attributes:
         fields: Those of a record, by their keys in the encoding.
@@ -93,17 +93,17 @@ DeletedParts: TypeAlias = dict[str, dict[str, Deleted]]
 
 
 def full_slot(slot: ShortSlot) -> Slot:
-    """Return the slot that a text stands for, or any other itself."""
+    """Expand a slot that is abbreviated to its only label. Return a full `Slot` unchanged."""
     return Slot((slot,)) if isinstance(slot, str) else slot
 
 
 def short_slot(slot: Slot) -> ShortSlot:
-    """Return the text that stands for a slot, or else the slot."""
+    """Abbreviate a slot to its label if it has nothing but that one label."""
     return slot.labels[0] if slot.labels and slot == Slot(slot.labels[:1]) else slot
 
 
 def _tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
-    """Yield the tags of the classes that some slots and their items name."""
+    """Yield the tags of the classes that some slots refer to, also within their containers."""
     for slot in slots.values():
         if isinstance(slot, Slot):
             yield from slot.enums
@@ -114,7 +114,7 @@ def _tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
 def forms_within(
     slots: Iterable[Mapping[str, ShortSlot]], forms: Mapping[str, tuple[Form, ...]]
 ) -> dict[str, tuple[Form, ...]]:
-    """Return the forms of the classes that some slots name at any depth, by tag."""
+    """Return the `Form`s of all classes that some slots refer to, directly or not, by tag."""
     found: dict[str, tuple[Form, ...]] = {}
     pending = [tag for each in slots for tag in _tags_in(each)]
     while pending:
@@ -127,7 +127,7 @@ def forms_within(
 def renamed_slots(
     slots: Mapping[str, ShortSlot], renames: Mapping[str, str]
 ) -> dict[str, ShortSlot]:
-    """Return slots that name their classes by other tags."""
+    """Return the slots with each renamed class's tag replaced by the new one."""
 
     def renamed(slot: Slot) -> Slot:
         return replace(

@@ -1,4 +1,4 @@
-"""`Machine`: a plain class whose state is rows, and whose effects are replicated.
+"""`Machine`: a state machine whose commands run on the leader, and whose changes are replicated.
 
 * `base` has the class itself, `metaclass` guards its attributes, and `context` has what a command knows.
 * `declarations/` reads the body of a subclass.
@@ -7,7 +7,19 @@
 * `checks/` finds the stored values that a schema does not allow.
 * `sweeps/` works on all rows of an attribute in slices, for indexes, retired fields and backfills.
 * `tasks/` has the calls that a command enqueues, and that run after its commit.
-* `replication/` runs both at the leader of a group, and applies the effects on every member.
+* `processes/` has the child processes in which tasks may run.
+* `returned/` encodes results, events and rejections, so that other releases can read them.
+* `replication/` runs commands and tasks at the leader of a group, and applies the effects on every member.
+
+These terms are used throughout; docs/glossary.md has the others.
+
+* A *row* is one stored attribute or one element of a container. It has a *sort key*, a key and a value. A
+  *cell* is an encoded key or value. A *record* is an instance of a class with fields, such as a dataclass.
+* The *effects* of a command are its outcome, its events and its *changes* of rows. The log holds them.
+* A *machine spec*, or *spec*, is what the log records about the machine: its version, schema and defaults.
+  The newest applied one is *in force*. *This code* is the class that this node runs, which may differ from it
+  during a deployment. What this code has and the spec in force lacks is *pending*.
+* A *hook* is `migrate` or `on_new_cluster`.
 
 The core imports nothing from this package.
 """

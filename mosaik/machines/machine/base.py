@@ -173,7 +173,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             return alias
 
     def __specialize(self, types: tuple[Any, ...]) -> None:
-        """Start again, in the empty state, with these type arguments."""
+        """Rebuild this machine's definition with these type arguments, and reset its state."""
         definition = self.__define(types)
         vars(self).update(_Machine__types=types, _Machine__definition=definition)
         vars(self)[RUNNER] = Runner(self, definition)
@@ -260,7 +260,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             )
 
     def __require_immutable_settings(self) -> None:
-        """Check what `vars(self)` or `object.__setattr__` has stored, as a frozen dataclass does."""
+        """Refuse a mutable setting that bypassed `__setattr__`, as those of a frozen dataclass do."""
         declared = self.__definition.stored_names
         for name, value in attributes_of(self).items():
             if not (is_internal(name) or name in declared or self.__is_exempt(name, value)):
@@ -501,7 +501,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         return self._mosaik_runner.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state. Given an iterator, it leaves any further chunks in it. See `reset`."""
+        """Replace the state with a snapshot. An iterator keeps the chunks that follow. See `reset`."""
         self.__require_no_replica("restore()")
         self._mosaik_runner.restore(chunks)
 
@@ -523,7 +523,7 @@ def runner_of(machine: StateMachine[Any, Any, Any]) -> Runner | None:
 
 
 def bare_machine(cls: Any, types: tuple[Any, ...]) -> tuple[Machine, Definition]:
-    """Return an instance with this `Definition.origin`, and its definition. `__init__` is not called."""
+    """Create a machine with these type arguments without `__init__`, and return it and its definition."""
     machine: Any = Machine.__new__(cls)
     if types:
         machine._Machine__specialize(types)
@@ -531,7 +531,7 @@ def bare_machine(cls: Any, types: tuple[Any, ...]) -> tuple[Machine, Definition]
 
 
 def _no_schema_text(_version: int) -> dict[str, str]:
-    """Return what a plain `StateMachine` would record of its commands. A `Machine` has a description."""
+    """Return no command schema. Only a plain `StateMachine` has one; a `Machine` has a `Schema`."""
     return {}
 
 

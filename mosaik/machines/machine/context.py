@@ -1,4 +1,4 @@
-"""`MachineContext`: what a command or a query knows of its place in the log."""
+"""`MachineContext`: the log position, log time and caller that a command or a query can see."""
 
 from typing import Any, NamedTuple, NoReturn
 
@@ -72,7 +72,7 @@ class MachineContext(NamedTuple):
 
 
 class PackedContext:
-    """Takes the place of the `MachineContext` for a command in a pack, which has no log entry of its own.
+    """The context of a command in an import's `Pack`. Such a command has no log entry of its own.
 
     Any use that could reveal the cursor ends the pack, even if the command catches the error. The command
     then runs again on its own, so an id that it derives from its index is unique.

@@ -1,4 +1,4 @@
-"""The metaclass of `Machine`, which keeps state off the class."""
+"""The metaclass of `Machine`, which refuses to store mutable values or state on the class."""
 
 from abc import ABCMeta
 from inspect import getattr_static, isroutine
@@ -37,12 +37,12 @@ class MachineMeta(_Base):
 
 
 def is_internal(name: str) -> bool:
-    """Return True for a name that the application has not chosen."""
+    """Return True if an attribute's name belongs to Python or mosaik, and not to the application."""
     return name.startswith(_INTERNAL)
 
 
 def replaces_method(cls: type, name: str, value: object) -> bool:
-    """Return True for an assignment such as that of a test's mock, which is mutable but is no state."""
+    """Return True if an assignment replaces a method with a callable, as a test's mock does."""
     # On the class, a command or query reads as the struct of its calls.
     return callable(value) and isroutine(getattr_static(cls, name, None))
 

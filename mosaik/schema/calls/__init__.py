@@ -1,1 +1,1 @@
-"""The calls of a `Machine` across changes of its code: their paths, defaults and payloads."""
+"""Keep encoded commands and queries valid when the code of a `Machine` changes their arguments."""

@@ -1,4 +1,4 @@
-"""Rewrite encoded calls for an older or newer receiver.
+"""Rewrite encoded commands and queries for a receiver that runs an older or newer release.
 
 Theory of operation
 -------------------
@@ -56,7 +56,7 @@ class Calls(NamedTuple):
         return trees.queries if self.kind == "query" else trees.commands
 
     def tagged_like(self, version: int, receiver: Trees) -> "Calls":
-        """Return these calls without the tags that the receiver lacks; see `mosaik.schema.calls.tags`."""
+        """Return these calls without the class tags that the receiver's schema lacks; see `tags`."""
         if self.untagged:
             return self
         own = self.describe(version, self.untagged)
@@ -67,11 +67,11 @@ class Calls(NamedTuple):
         return self._replace(union=reduce(lambda one, other: one | other, members), untagged=tags)
 
     def default_flaw(self, version: int, path: str) -> str:
-        """Say why calls cannot leave out an argument or a field, or return ""; see `judge`."""
+        """Say why a call cannot omit the argument or field at a path, or return "" if it can."""
         return "" if call_defaults(self.union, version, {path}) else "it has no constant default"
 
     def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
-        """Return the function that turns what the code encodes into one of these calls."""
+        """Return a function that removes the `untagged` class tags from an encoded call."""
         if not self.untagged:
             return bytes
         tree = self.of_kind(self.describe(version, frozenset()))
@@ -81,14 +81,14 @@ class Calls(NamedTuple):
     def adapter(
         self, version: int, receiver: Trees, refused: Mapping[str, str] = {}
     ) -> "Adapter | None":
-        """Return the adapter from a version to the receiver's calls, or None if it would do nothing."""
+        """Return an `Adapter` from this code's calls to the receiver's, or None if both agree."""
         if self.tree(version) == self.of_kind(receiver) and not refused:
             return None
         return Adapter(self, version, receiver, refused=refused)
 
 
 class Adapter:
-    """Adapts the calls of one version to a receiver.
+    """Rewrites the encoded calls of one machine version so that a receiver's schema accepts them.
 
     ``added`` has the defaults that the receiver has recorded for its added parts, by path. Such a part need
     not be in force. ``refused`` says what the receiver lacks for some calls, by their names.
@@ -149,7 +149,7 @@ class Adapter:
 
     @cached_property
     def _fingerprint_editors(self) -> tuple[Editor, Editor]:
-        """Those of `_earliest` for a canonical command, in which a time has its `fingerprint_text`."""
+        """The two editors that fill in deleted parts and omit added ones before a command is hashed."""
         fill, omit = (
             {part: with_fingerprint_times(part, value, write) for part, value in defaults.items()}
             for defaults, write in (
@@ -161,7 +161,7 @@ class Adapter:
         return editor(self._other, Edits(fill=fill)), editor(self._own, Edits(omit=omit))
 
     def adapt(self, call: bytes) -> bytes:
-        """Return a call in the receiver's terms, or raise `Lacking`."""
+        """Rewrite a call for the receiver. Raise `Lacking` if it uses something that the receiver lacks."""
         return edit_calls(call, self._adapt_strictly)
 
     def _adapt_leniently(self, call: bytes) -> bytes:
@@ -173,7 +173,7 @@ class Adapter:
         return self._strict.apply(self.without_tags(call))
 
     def with_retired(self, call: bytes) -> bytes:
-        """Return a call with the retired parts that its sender has deleted, or else ``call`` itself."""
+        """Fill in the defaults of the retired parts that the sender's code has deleted from a call."""
         return self._to_undeleted.apply(call)
 
     def _earliest(self, call: bytes) -> bytes:
@@ -182,7 +182,7 @@ class Adapter:
     def adapt_key(
         self, key: bytes, call: bytes, complete: Callable[[bytes], bytes] = bytes
     ) -> bytes:
-        """Return the `SessionHeader.key` that older code has for a command.
+        """Return the `SessionHeader.key`, with its fingerprint, that older code computes for a command.
 
         ``complete`` gives the command the parts that its sender has left out.
         """
@@ -198,7 +198,10 @@ class Adapter:
         return key
 
     def adapt_payload(self, payload: bytes) -> bytes:
-        """Do `adapt` and `adapt_key` behind any header, but keep what the receiver will refuse."""
+        """Adapt the call and the idempotency key in a payload.
+
+        A part that the receiver lacks stays in the call, for the receiver to refuse.
+        """
         try:
             header, call = unwrap(payload)
             adapted = call and edit_calls(call, self._adapt_leniently)

@@ -1,4 +1,4 @@
-"""The defaults of the arguments and fields that a call may lack."""
+"""Find and encode the defaults of the arguments and fields that an encoded call may omit."""
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -61,7 +61,7 @@ def _is_of_field(encoded: bytes, cls: Any, name: str) -> bool:
 
 
 def encoded_field_default(call: Any, cls: Any, name: str) -> bytes:
-    """Return the constant default of a field as a call has it, or no bytes if there is none."""
+    """Return a field's constant default, encoded as in a call, or b"" if it has none."""
     if name == EXTRA_FIELDS:
         return Codec[Any](Any).encode({})
     for field in fields_of(cls):
@@ -77,7 +77,7 @@ def encoded_field_default(call: Any, cls: Any, name: str) -> bytes:
 
 
 def optional_paths(call_type: Any, version: int) -> set[str]:
-    """Return the paths that have any default. It calls no factory."""
+    """Return the paths of the arguments and fields that have a default, without calling any factory."""
     return {
         path
         for call in union_members(call_type)
@@ -89,7 +89,10 @@ def optional_paths(call_type: Any, version: int) -> set[str]:
 def added_defaults(
     call_type: Any, version: int, pairs: Pairs, earlier: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    """Return the defaults of the unmarked parts that only the second tree has. ``earlier`` ones are kept."""
+    """Return the defaults of the parts that the second tree adds without `Since`, by path.
+
+    A default in ``earlier`` overrides that of the code.
+    """
     paths = {part.path for part in pairs.new_fields() if part.slot.since == 1}
     return call_defaults(call_type, version, paths, earlier)
 
@@ -101,7 +104,7 @@ def omissible_defaults(
     code: Trees,
     earlier: Mapping[str, bytes],
 ) -> dict[str, bytes]:
-    """Return the defaults of what timers and older callers may lack once ``code`` replaces ``recorded``.
+    """Return the defaults of the parts that stored calls and older callers may omit under new ``code``.
 
     That is the new parts, those that have lost their `Since`, and the ``earlier`` ones, whose paths may have
     changed. ``code`` is the schema of ``call_type`` in ``version``. It holds the default of a `Since` itself.

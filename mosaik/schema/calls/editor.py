@@ -85,7 +85,7 @@ class Editor:
         self._calls = {name: it for name, it in tree.calls.items() if it in self._relevant}
 
     def apply(self, call: bytes) -> bytes:
-        """Return the edited call, or ``call`` itself if it stays. Raise `Lacking` or `CodecError`."""
+        """Return the edited call, or the same object if no edit applies. Raise `Lacking` or `CodecError`."""
         if not self._calls:
             return call
         try:
@@ -178,7 +178,7 @@ def _move_from_extra(values: dict[Any, Any], names: list[Any]) -> None:
 
 
 def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) -> list[str]:
-    """Move the retired fields that were filled in to the positions that they had in the code."""
+    """Return a record's keys, with each filled-in retired field back at its declared position."""
     orders = {it: mark.order for it in keys if it in filled and (mark := record.fields[it].retired)}
     ordered = [it for it in keys if it not in orders]
     # The order of a field names those that were deleted after it, so these are placed first.
@@ -190,7 +190,7 @@ def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) ->
 
 
 def _leading_to(tree: Tree, edited: set[Part | RecordNode]) -> set[Part | RecordNode]:
-    """Return the edited parts and records, and those that contain one."""
+    """Return the edited nodes of a tree, and all nodes that contain one of them."""
     owners: dict[Part | RecordNode, list[Part | RecordNode]] = {}
     everything: list[Part | RecordNode] = [*tree.records, *tree.parts.values()]
     for owner in everything if edited else ():
@@ -210,7 +210,7 @@ def _children(owner: Part | RecordNode) -> Iterator[Part | RecordNode]:
 
 
 def with_fingerprint_times(part: Part | None, encoded: Any, write: TimeWriter) -> bytes:
-    """Return the canonical encoding of a part's value, with what ``write`` makes of the text of each time."""
+    """Re-encode a value for a fingerprint, with each date or time in it encoded by ``write``."""
     if part is None:
         return bytes(encoded)
     is_map, items = split_encoded(encoded)
@@ -245,12 +245,15 @@ def _fingerprint_scalar(part: Part, encoded: Any, write: TimeWriter) -> bytes:
 
 
 def time_as_filled(label: str, text: str, cls: Any) -> bytes:
-    """Encode the default of a deleted part for a fingerprint. Groups have stored those, so it must stay."""
+    """Encode a time in a deleted part's default for a fingerprint.
+
+    Groups have stored such fingerprints, so these bytes must never change.
+    """
     return encode(label + (fingerprint_text(read_clock(text, cls)) if text.endswith("]") else text))
 
 
 def time_as_given(label: str, text: str, cls: Any) -> bytes:
-    """Encode a time as the canonical command has it. Outside a union, that is without its zone."""
+    """Encode a time as a caller's fingerprint does: outside a union, without the name of its zone."""
     if label:
         return time_as_filled(label, text, cls)
     codec = Codec[Any](extended(cls))
@@ -258,7 +261,7 @@ def time_as_given(label: str, text: str, cls: Any) -> bytes:
 
 
 def _item_of(part: Part, at: int, *, is_map: bool) -> Part | None:
-    """Return the part for an item of a container. The keys and values of a map alternate."""
+    """Return the `Part` that describes item ``at`` of a container. A map alternates keys and values."""
     step = ("key", "value")[at % 2] if is_map else "item"
     return part.items.get(step) or part.items.get(str(at))
 
@@ -270,7 +273,7 @@ def _joined(items: list[Any], *, is_map: bool) -> bytes:
 
 
 def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
-    """Return the member of a union that a map or an array is, unless that is a container."""
+    """Return the record class in a union that an encoded map or array matches, or None."""
     for (is_array, tag_field, tag), record in part.records.items():
         if is_array == is_map:
             continue
@@ -288,7 +291,7 @@ def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
 
 
 def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded: Any) -> str:
-    """Name the member of ``part`` that a value belongs to, if ``other`` has none that takes it."""
+    """Name the union member of an encoded value if ``part`` allows it and ``other`` does not, or ""."""
     if record is not None:
         return "" if record.layout in other.records else str(record.layout)
     is_map, items = split_encoded(encoded)
@@ -309,7 +312,7 @@ def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded
 
 
 def _is_unlisted(part: Part, value: Any) -> bool:
-    """Return True for a scalar that only the ``_missing_`` of an enum could accept."""
+    """Return True if a part's type does not list a scalar, so only an enum's ``_missing_`` can take it."""
     if value.__class__ not in (int, str) or json.dumps(value) in part.labels:
         return False
     if isinstance(value, str) and part.has_text_form:
@@ -330,7 +333,7 @@ def _flags(labels: set[str]) -> int:
 
 
 def _is_same(part: Part | None, one: Any, other: Any) -> bool:
-    """Compare encoded values, whatever the order of their sets and maps. 1 is 1.0, but not True."""
+    """Compare two encoded values, ignoring the order of sets and maps. 1 equals 1.0, but not True."""
     if bytes(one) == bytes(other):
         return True
     (is_map, ours), (is_other_map, theirs) = split_encoded(one), split_encoded(other)

@@ -1,4 +1,4 @@
-"""What the labels of a `Slot` allow, such as `"slow"`, `int` or `int{"ge":0}`."""
+"""Interpret *labels*, the texts that name an argument's types, such as `"slow"` or `int{"ge":0}`."""
 
 import json
 import operator
@@ -20,26 +20,26 @@ _WITH_LIMITS: Final = ("int", "float", "str", "bytes", "array", "set", "map")
 
 
 def kind_of(label: str) -> str:
-    """Return a label without its constraints and details."""
+    """Return the bare type name in a label: `int` for `int{"ge":0}`."""
     return label.partition("{")[0].partition(" ")[0]
 
 
 def kind_of_constant(label: str) -> str:
-    """Return "str" or "int" for the label of a value of an enum or a Literal, and otherwise ""."""
+    """Return "str" or "int" if a label is a constant of that type, such as `"slow"`, and otherwise ""."""
     if label.startswith('"'):
         return "str"
     return "int" if _INTEGER.fullmatch(label) else ""
 
 
 def limits_of(label: str) -> dict[str, Any]:
-    """Return the constraints of a number, a text or a container, by their names in `msgspec.Meta`."""
+    """Return the constraints in a label, such as ``ge`` or ``max_length``, as `msgspec.Meta` names them."""
     kind, brace, rest = label.partition("{")
     limits: dict[str, Any] = json.loads(brace + rest) if brace and kind in _WITH_LIMITS else {}
     return {name: limit for name, limit in limits.items() if name in _CHECKED}
 
 
 def is_within_limits(label: str, value: Any) -> bool:
-    """Return True if a value of a label's kind meets its constraints."""
+    """Return True if a value meets the constraints in a label. The caller has checked its type."""
     return all(_meets(value, name, limit) for name, limit in limits_of(label).items())
 
 
@@ -52,7 +52,7 @@ def _meets(value: Any, name: str, limit: Any) -> bool:
 
 
 def covers(wide: str, narrow: str) -> bool:
-    """Return True if one label allows all values of another. A `str` or an `int` includes its constants."""
+    """Return True if the label ``wide`` allows every value that ``narrow`` allows."""
     if wide == narrow:
         return True
     if kind := kind_of_constant(narrow):

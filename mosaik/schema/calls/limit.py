@@ -1,4 +1,4 @@
-"""The limit on the values in a call of a `Machine`, which bounds the time for which it holds a member.
+"""Limit the number of values in a command or query, so that decoding it cannot stall a member.
 
 Decoding cannot be interrupted, and a call may be decoded several times before it runs. So the sender checks
 the limit, and each member that receives the call checks it again before it decodes anything. Nothing checks a
@@ -42,7 +42,7 @@ _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
 class CheckedCall(NamedTuple):
-    """A command that a member has counted and decoded, so that its leader need not do so again."""
+    """A command that this node has already counted and decoded, so that the leader can skip both."""
 
     encoded: bytes
     command: Any
@@ -50,7 +50,7 @@ class CheckedCall(NamedTuple):
 
 
 class CallLimit:
-    """The limit for the commands, or for the queries, of one machine."""
+    """Enforces the limit on the number of values, for the commands or the queries of one machine."""
 
     def __init__(self, calls: Calls, version: int) -> None:
         self._calls: Final = calls
@@ -73,13 +73,13 @@ class CallLimit:
 
     @cached_property
     def light_bytes(self) -> int:
-        """The size up to which a call is below half of the limit, and so needs no scan."""
+        """The size in bytes up to which a call cannot reach half of the limit, and is not counted."""
         nested = {*self._tree.records} - {*self._tree.calls.values()}
         width = max((len(record.fields) for record in nested), default=0)
         return MAX_VALUES // 2 // (MAX_VALUES_PER_BYTE + width)
 
     def check(self, call: bytes, limit: int = MAX_VALUES) -> None:
-        """Raise the errors of `count`, unless the call is short."""
+        """Raise `FrameTooLarge` if an encoded call has too many values. A short call is not counted."""
         if len(call) > self.light_bytes:
             self.count(call, limit)
 

@@ -1,4 +1,4 @@
-"""The name by which an encoded call says which command or query it is."""
+"""Read the name of the command, query or task from an encoded call."""
 
 from typing import Final
 
@@ -20,7 +20,7 @@ _decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
 
 
 def name_in(call: bytes) -> str:
-    """Return the name of an encoded call, which this code need not declare."""
+    """Return the name in an encoded call, even if this code declares no such call."""
     return _decode_name(call).name
 
 

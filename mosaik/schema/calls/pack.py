@@ -24,7 +24,7 @@ class Pack(
 
 
 class _Outcome(msgspec.Struct, array_like=True):
-    """The first fields of a command's effects."""
+    """The status and the result at the start of a command's encoded effects."""
 
     status: int
     result: object
@@ -46,7 +46,7 @@ def calls_in(pack: bytes) -> list[bytes]:
 
 
 def logged_calls(payload: bytes) -> list[bytes]:
-    """Return the command in an entry's payload, if any, or those that have succeeded in its pack.
+    """Return the encoded calls that a log entry has run: its command, or a pack's successful calls.
 
     The importer sends the others of a pack again. Raise `CodecError` if the payload is malformed.
     """
@@ -62,7 +62,7 @@ def logged_calls(payload: bytes) -> list[bytes]:
 
 
 def names_in(pack: bytes, count: int) -> list[str]:
-    """Return the names of the calls that have succeeded, given the result of a pack."""
+    """Return the names of the first ``count`` calls of a pack, which are those that succeeded."""
     return [*map(name_in, calls_in(pack)[:count])] if count else []
 
 

@@ -1,4 +1,4 @@
-"""The arguments and fields of calls that are marked with `Retired()`, or were until their line was deleted.
+"""Track the arguments and fields of calls that are marked `Retired()`, also after the code deletes them.
 
 Theory of operation
 -------------------
@@ -20,18 +20,18 @@ from mosaik.schema.wire import Deleted, DeletedParts, forms_within
 
 @lru_cache(maxsize=16)
 def recorded_trees(spec: MachineSpec) -> Trees:
-    """Return the calls in a spec, including the deleted parts."""
+    """Return the trees of a machine spec's commands and queries, including deleted arguments."""
     contents = contents_of(spec)
     return Trees(contents.calls, contents.history.deleted_arguments)
 
 
 def recorded_calls(spec: MachineSpec) -> Tree:
-    """Return the commands and tasks in a spec, including the deleted parts."""
+    """Return the tree of a machine spec's commands and tasks, including deleted arguments."""
     return recorded_trees(spec).commands
 
 
 def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:
-    """Return the retired parts that ``code`` lacks, by the paths that their records have in it."""
+    """Return the retired parts in ``recorded`` that ``code`` has deleted, by their record's new path."""
     found: DeletedParts = {}
     for old, new in Pairs(recorded, code).records:
         for key, part in old.fields.items():
@@ -46,5 +46,5 @@ def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:
 
 
 def retired_defaults(tree: Tree) -> dict[Part, bytes]:
-    """Return the only value that each retired part may have. It is empty if the part must be absent."""
+    """Return the encoded default of each retired part, the only value allowed. b"" means absent."""
     return {part: part.retired.default for part in tree.parts.values() if part.retired is not None}

@@ -1,4 +1,4 @@
-"""Leave out the tag of a class in the calls of a receiver that has never had it.
+"""Omit a class's `__tag__` from calls to a receiver whose schema has that class without a tag.
 
 Theory of operation
 -------------------
@@ -16,13 +16,13 @@ from mosaik.schema.calls.tree import Layout, Pairs, Part, RecordNode, Tree
 
 
 def unknown_tags(own: Tree, receiver: Tree) -> frozenset[str | int]:
-    """Return the tags of the classes in whose position the receiver has a record without one."""
+    """Return the class tags that this code's calls send where the receiver expects an untagged record."""
     parts = untagged_parts(own, receiver) if own != receiver else ()
     return frozenset(tag for tag in map(_optional_tag, parts) if tag is not None)
 
 
 def untagged_parts(tagged: Tree, plain: Tree) -> set[Part]:
-    """Return the parts of one tree whose record has no tag in the other."""
+    """Return the parts whose record has a tag in the tree ``tagged`` and none in ``plain``."""
     pairs = _PairsAcrossTags(tagged, plain).parts
     return {ours for ours, theirs in pairs if Layout() in theirs.records.keys() - ours.records}
 

@@ -47,7 +47,7 @@ class Layout(NamedTuple):
 
 
 class Meaning(NamedTuple):
-    """The members that have one value in the enum with a `tag`. All but the first are aliases."""
+    """What an encoded enum value stands for: the enum's tag, and the member's name and aliases."""
 
     tag: str
     names: tuple[str, ...]
@@ -65,7 +65,7 @@ class RecordNode:
 
     @cached_property
     def keyed_fields(self) -> list[tuple[str | int, "Part"]]:
-        """The fields with their keys in a map, or in order with their indices in an array."""
+        """The fields with their encoded keys: names if the record is a map, and indices if it is an array."""
         if not self.layout.is_array:
             return [*self.fields.items()]
         start = int(self.layout.tag is not None)
@@ -75,7 +75,7 @@ class RecordNode:
 
 @dataclass(eq=False)
 class Part:
-    """An argument, a field, or the items of a container. Its `labels` and `records` form a union.
+    """A node for one argument, field or container item. Its type is the union of `labels` and `records`.
 
     Attributes:
         call: The name of the command or query that contains it.
@@ -116,14 +116,14 @@ class Part:
 
     @property
     def omitted(self) -> bytes | None:
-        """The encoding of `default`, unless the schema's form of it may lack a tag or a label."""
+        """The encoded default that senders omit, or None if there is none or its exact bytes are unknown."""
         if self.default in ("", "None"):
             return None
         is_plain = self.default in _EMPTY or not _has_tags(self, set())
         return bytes.fromhex(self.default) if is_plain else None
 
     def lacks(self, other: "Part") -> list[str]:
-        """Return the members of another part that have a value which this one does not allow."""
+        """Return the members of ``other``'s union that allow a value which this part refuses."""
         # The `str` of a `TextForm` takes only the texts of its members.
         general = [it for it in self.labels if not kind_of_constant(it)]
         general = [it for it in general if it != "str" or not self.has_text_form]
@@ -131,11 +131,17 @@ class Part:
         return sorted(it for it in missing if not any(covers(wide, it) for wide in general))
 
     def is_encoded_like(self, other: "Part") -> bool:
-        """Return False if shared values differ: a `TextForm` labels texts, and `JsonValue` narrows `Any`."""
+        """Return True if both parts encode alike the values that both allow.
+
+        A `TextForm` prefixes texts, and `JsonValue` narrows `Any`.
+        """
         return not any(it.startswith("text(") or it == "json" for it in self.labels ^ other.labels)
 
     def is_decided_by_value(self, other: "Part") -> bool:
-        """Return True if an encoded value shows whether both parts take it, and means the same to both."""
+        """Return True if the encoded value alone tells which of two parts allow it.
+
+        A value that both allow must also mean the same to both.
+        """
         ours, theirs = other.lacks(self), self.lacks(other)
         shared = {*map(kind_of, self.labels)} & {*map(kind_of, other.labels)}
         is_plain = all(
@@ -147,11 +153,11 @@ class Part:
         return self.is_encoded_like(other) and (is_plain or not ours or not theirs)
 
     def is_narrowed_by(self, other: "Part") -> bool:
-        """Return True if another part refuses some values of this one, and reads the rest alike."""
+        """Return True if ``other`` refuses some values of this part, and decodes the rest alike."""
         return bool(other.lacks(self)) and self.is_decided_by_value(other)
 
     def describe(self, machine: str) -> str:
-        """Return its name in the application's words, such as "Shop.put(request.note)"."""
+        """Return this part's name for messages, such as "Shop.put(request.note)"."""
         is_task = self.call.startswith(TASK_PREFIX)
         call = self.call.removeprefix(TASK_PREFIX) if is_task else f"{machine}.{self.call}"
         return f"{call}({self.path[len(self.call) + 1 :]})"
@@ -174,7 +180,7 @@ def _has_tags(part: Part, seen: set[Part]) -> bool:
 
 
 class Tree:
-    """The commands and tasks of a schema, or else its queries. It is shared, so do not change it.
+    """The argument trees of a schema's commands and tasks, or of its queries. It is shared and read-only.
 
     It has the `calls` by name, the `parts` by path, and all `records`. A schema that names a class which it
     lacks raises `LookupError`, and one with too many parts `ConfigError`.
@@ -231,7 +237,7 @@ class Tree:
 
 
 class Trees:
-    """A `schema`, with the trees of its calls. Its commands and tasks have the `deleted` parts too."""
+    """A `Schema` with its two `Tree`s: one of commands and tasks, and one of queries."""
 
     def __init__(self, schema: Schema, deleted: DeletedParts | None = None) -> None:
         self.schema: Final = schema
@@ -247,7 +253,7 @@ class Trees:
 
 
 class _Builder:
-    """Adds the nodes of one call to a tree. They are within the `enclosing` record, if there is one."""
+    """Adds the nodes of one call to a `Tree`, below the ``enclosing`` record if one is given."""
 
     def __init__(
         self,
@@ -315,7 +321,7 @@ class _Builder:
 
 
 class Pairs:
-    """The `records` and `parts` that two trees have in the same position."""
+    """Pairs the records and the parts that two trees have at the same position."""
 
     def __init__(self, one: Tree, other: Tree) -> None:
         self.records: Final[dict[tuple[RecordNode, RecordNode], None]] = {}
@@ -338,7 +344,7 @@ class Pairs:
                 self._add_records(part.records, theirs[name].records)
 
     def narrowed_parts(self) -> dict[Part, Part]:
-        """Return the parts of the first tree that have a value which their part of the second refuses."""
+        """Map each part of the first tree to its partner, where the partner allows fewer values."""
         return {old: new for old, new in self.parts if old.is_narrowed_by(new)}
 
     def new_fields(self) -> Iterator[Part]:

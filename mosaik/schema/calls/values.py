@@ -56,7 +56,7 @@ _is_uuid: Final = re.compile(r"[0-9a-fA-F]{32}").fullmatch
 
 
 class TooMany(Exception):
-    """The count has passed its limit."""
+    """A call has more values than the limit allows."""
 
 
 class TooDeep(Exception):
@@ -64,7 +64,7 @@ class TooDeep(Exception):
 
 
 class _Position:
-    """What a value may become at one place of a call. Without parts, it stays a plain value."""
+    """The types that a call allows at one position, as far as they affect the cost of decoding."""
 
     def __init__(self, parts: frozenset[Part]) -> None:
         self._parts: Final = parts
@@ -83,12 +83,12 @@ class _Position:
 
     @cached_property
     def items(self) -> dict[str, "_Position"]:
-        """The positions within its containers, by the keys of `Part.items`."""
+        """The `_Position` of the keys, values and items of the containers that may occur here."""
         return _merged(pair for part in self._parts for pair in part.items.items())
 
     @cached_property
     def layouts(self) -> dict[bool, list[tuple[bytes, "_Fields"]]]:
-        """For maps (True) and arrays, the fields of each record with the bytes that start it."""
+        """The records allowed here, each with its leading tag bytes. The key is True for maps."""
         found: dict[bool, list[tuple[bytes, _Fields]]] = {}
         for is_map in False, True:
             records = [it for it in self._records if it.layout.is_array != is_map]
@@ -100,7 +100,7 @@ class _Position:
 
 
 class _Fields:
-    """The positions of the fields of one record, or of any of several, by UTF-8 name or by index."""
+    """The `_Position` of each field of some records, by the field's UTF-8 name or its array index."""
 
     def __init__(self, records: list[RecordNode]) -> None:
         self.width: Final = max(len(record.fields) for record in records)
@@ -142,7 +142,7 @@ def _position_of_call(record: RecordNode) -> _Position:
 
 
 def has_searched_text(parts: Iterable[Part]) -> bool:
-    """Return True if one of these parts has a pattern for which the square of a text's length counts."""
+    """Return True if a part has a regular expression whose matching time may be quadratic."""
     return _Position(frozenset(parts)).is_searched
 
 
@@ -160,7 +160,7 @@ def count_values(call: bytes, record: RecordNode | None, limit: int) -> int:
 
 
 class _Scan:
-    """One pass over a call. A container counts its items before they are read.
+    """One counting pass over an encoded call. A container's length is charged before its items are read.
 
     A Python call for each token would cost more than decoding does. So the loops step over short tokens
     themselves, with `_Position.plain_sizes`.
@@ -171,7 +171,7 @@ class _Scan:
         self.left = limit
 
     def value(self, at: int, position: _Position, depth: int) -> int:
-        """Count what the value at an offset adds, and return the offset after it."""
+        """Charge the cost of the value at an offset, and return the offset after the value."""
         call = self._call
         first = call[at]
         if 0x80 <= first < 0xA0:
@@ -295,7 +295,7 @@ def _is_container(first: int) -> bool:
 
 
 def _values_of_long(size: int, position: _Position, depth: int, *, is_text: bool) -> int:
-    """Return what a long text, `bytes` or extension adds."""
+    """Return how many values a long text, `bytes` or MessagePack extension counts as."""
     values = size * depth // _BYTE_LEVELS
     if position.is_parsed:
         values += _PARSED_VALUES + is_text * size // _PARSED_BYTES
@@ -317,7 +317,7 @@ def _count_collisions(keys: list[bytes], are_pairs: bool) -> int:
 
 
 def _hashed_like(value: Any) -> Any:
-    """Return a plain value with the hash that a key will have as a UUID, a decimal, a tuple or a record."""
+    """Return a plain value that hashes as a key will once it is a UUID, decimal, tuple or record."""
     cls: Any = value.__class__
     if cls is list:
         return tuple(map(_hashed_like, value))

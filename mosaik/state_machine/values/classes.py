@@ -69,7 +69,7 @@ _MAX_LAYOUTS: Final = 1024
 
 
 def classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any]]:
-    """Yield the path, the annotation and the class of each part of a type that stands for values."""
+    """Yield (path, annotation, class) for each class within a type, looking through unions and aliases."""
     for path, part in annotations_within(of, retired_by):
         cls = get_origin(part) or part
         is_indirect = is_union(part) or cls is Annotated or unaliased(part) is not part
@@ -81,7 +81,7 @@ def classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any
 
 
 def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
-    """Yield the classes that types add to the standard ones, without what a version has retired."""
+    """Yield the application's classes within some types, skipping the fields retired by a version."""
     for cls in (cls for of in types for _, _, cls in classes_within(of, retired_by)):
         found = [cls]
         if is_model(cls):  # `Box(...)` may stand for a `Box[int]`.
@@ -103,7 +103,7 @@ def require_storable(of: Any) -> None:
 
 
 def require_storable_state(of: Any) -> None:
-    """Do `require_storable`, and refuse the caches by which reading a value would change it."""
+    """Check a state type as `require_storable` does, and also refuse caches and a misplaced `Retired`."""
     require_storable(of)
     for path, part in annotations_within(of):
         inner = () if is_record(get_origin(part) or part) else parts_of(part, path)
@@ -185,7 +185,7 @@ def is_immutable(of: Any) -> bool:
 
 
 def _has_hidden_dict(cls: Any) -> bool:
-    """Return True for a model with private attributes or extra fields, which are mutable if it is frozen."""
+    """Return True if a Pydantic model has private attributes or extras, which are mutable even if frozen."""
     return allows_extra(cls) or (is_model(cls) and bool(cls.__private_attributes__))
 
 
@@ -204,7 +204,7 @@ def has_identity(cls: Any) -> bool:
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
-    """The saved description of a class and of the parts of its values. All names are the stored ones.
+    """Names a saved value's class and parts. It precedes the parts, and uses the stored names.
 
     Attributes:
         name: The name of the class, or of the function for `is_factory`.
@@ -223,7 +223,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Layout(NamedTuple):
-    """How to build a value from the parts that follow a header. The class may have changed since.
+    """How to build a value from its saved parts, given that its class may have changed since.
 
     Fields and members of enums have their names in the code.
 
@@ -249,19 +249,19 @@ class Layout(NamedTuple):
 
     @property
     def is_direct(self) -> bool:
-        """Whether the shape can build a value from the parts as they are."""
+        """Whether the saved parts match the class as it is now, so that they need no adaptation."""
         return not (self.added or self.removed or self.unset or self.is_foreign)
 
 
 class _Factory(Shape):
-    """The factory of a `defaultdict`. It is code, so only its name is saved."""
+    """The shape of a `defaultdict`'s factory function, of which only the name is saved."""
 
     def build(self, empty: Any, names: Names, parts: Any) -> Any:
         return self.cls
 
 
 class _Undeclared(Shape):
-    """A class that only newer code declares. `cls` is its name."""
+    """The shape of a saved class that this code lacks. It builds an `Unknown`; `cls` is the name."""
 
     def new(self) -> Any:
         return Unknown(self.cls, {})
@@ -331,7 +331,10 @@ class Classes:
                 self._headers, self._layouts = {}, {}
 
     def retag(self, former: Mapping[str, str], written: Mapping[str, str]) -> None:
-        """Replace `former_tags` and `written_tags`, except for a tag that a declared class has again."""
+        """Set the tags under which renamed classes are read (`former`) and written (`written`).
+
+        A tag that a declared class uses again is left out.
+        """
         taken = {class_tag(name_of(cls), "") for cls in self.declared}
         # A tag that has only gained a module is the name of several classes.
         self.former_tags = {
@@ -341,7 +344,7 @@ class Classes:
         self._headers, self._layouts = {}, {}
 
     def is_current(self, encoded: bytes) -> bool:
-        """Return True if a value that is read with this header is certain to be written as it was."""
+        """Return True if reading and rewriting a value with this header is certain to change no byte."""
         layout = self.layout(encoded)
         cls = layout.shape.cls
         if isinstance(layout.shape, _Factory):
@@ -357,7 +360,7 @@ class Classes:
         return encoded == self.header(cls, layout.names)
 
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
-        """Return the encoded header of values with these parts. `omitted` fields are not mentioned."""
+        """Return the encoded header for instances of `cls` with these parts, without `omitted` fields."""
         key = (cls, names, omitted)
         if (encoded := self._headers.get(key)) is None:
             name, module = self.name(cls)
@@ -371,7 +374,7 @@ class Classes:
         return encoded
 
     def factory_header(self, factory: Any) -> bytes:
-        """Return the encoded header of the factory of a `defaultdict`. It raises as `header` does."""
+        """Return the encoded header of a `defaultdict`'s factory, or raise `UnsupportedValue`."""
         if isinstance(factory, type) and factory not in ATOMS:
             return _encode_header(Header(*self.name(factory), is_factory=True))
         for name, each in self._factories.items():
@@ -385,13 +388,13 @@ class Classes:
         )
 
     def name(self, cls: Any) -> tuple[str, str]:
-        """Return the `name` and the `module` of a class's headers."""
+        """Return the `Header.name` and `Header.module` under which a class is written."""
         if cls in _STANDARD_NAMES:
             return _STANDARD_NAMES[cls], "."
         return _retagged(*self.own_name(cls), self.written_tags)
 
     def own_name(self, cls: Any) -> tuple[str, str]:
-        """Do `name` for a class that is not standard, without `written_tags`."""
+        """Return a declared class's name and module in this code, ignoring `written_tags`."""
         if cls not in self.declared:
             raise UnsupportedValue(
                 f"the class {cls.__qualname__} is not declared; name it in the annotation, in a "
@@ -444,7 +447,7 @@ class Classes:
         return layout._replace(private=private_fields_of(shape.cls), skipped=skipped)
 
     def _with_declared_name(self, header: Header) -> Header:
-        """The tag "a:b" is either a `__tag__`, or the module and the name of a class that shares its name."""
+        """Resolve the tag "a:b", which is either a `__tag__` or the module and the name of a class."""
         if header.module and self._named(name := f"{header.module}:{header.name}"):
             return msgspec.structs.replace(header, name=name, module="")
         module, _, name = header.name.rpartition(":")
@@ -453,7 +456,7 @@ class Classes:
         return header
 
     def _named(self, name: str) -> list[Any]:
-        """Return the declared classes with a name. Only a generic model has its arguments in that."""
+        """Return the declared classes with a name. `Box[int]` falls back on the generic class `Box`."""
         exact = [cls for cls in self.declared if name_of(cls) == name]
         return exact or [cls for cls in self.declared if name_of(cls) == name.partition("[")[0]]
 
@@ -462,7 +465,7 @@ class Classes:
         return self._named(header.name)
 
     def find(self, header: Header) -> Any:
-        """Return the declared class that a header stands for. It raises as `layout` does."""
+        """Return the one declared class that matches a header, or raise `UnsupportedValue`."""
         found = self.candidates(header)
         wanted, goes_by_fields = set(header.fields), self.former_tags is None
         if goes_by_fields and wanted and not found:
@@ -482,7 +485,7 @@ class Classes:
 
 
 def _translated(header: Header, cls: Any, *, to_stored: bool) -> Header:
-    """Return a header with the stored names in place of those in the code, or the reverse."""
+    """Translate the field names in a header from those in the code to the stored ones, or back."""
     if not (stored := stored_names(cls)):
         return header
     renamed = stored if to_stored else inverted(stored)
@@ -496,7 +499,7 @@ def _translated(header: Header, cls: Any, *, to_stored: bool) -> Header:
 
 
 def _retagged(name: str, module: str, tags: Mapping[str, str]) -> tuple[str, str]:
-    """Return a header's name and module under another tag. A generic model keeps its arguments."""
+    """Return a header's name and module after a rename in `tags`, keeping any type arguments."""
     if (tag := tags.get(class_tag(name, module))) is None:
         return name, module
     module, _, new = tag.rpartition(":")
@@ -504,7 +507,7 @@ def _retagged(name: str, module: str, tags: Mapping[str, str]) -> tuple[str, str
 
 
 def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
-    """Add a small value to a cache of bounded size, and return it."""
+    """Store a value in a cache and return the value. A full cache is emptied first."""
     if len(cache) >= _MAX_LAYOUTS:
         cache.clear()
     cache[key] = value
@@ -520,7 +523,7 @@ def name_of(cls: Any) -> str:
 
 
 def home_of(cls: Any) -> str:
-    """Return what tells a class from others of its name. For mosaik's own, no move can change that."""
+    """Return a class's module and qualified name. All of mosaik's own modules count as "mosaik"."""
     module = "mosaik" if cls.__module__.startswith("mosaik.") else cls.__module__
     return f"{module}.{cls.__qualname__}"
 

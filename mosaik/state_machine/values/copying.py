@@ -79,7 +79,7 @@ def copy_value(
 def _start(
     value: Any, copies: dict[int, Any], builders: dict[type, Shape]
 ) -> tuple[Shape, Names, Any, Sequence[Any]] | None:
-    """Add the copy of a value to `copies` and return None, or return what remains to be copied."""
+    """Start to copy a value. Return its shape and parts, or None if `copies` has the finished copy."""
     cls: Any = value.__class__
     shape = shape_of(cls)
     try:
@@ -102,7 +102,7 @@ def _start(
 
 
 def _copy_other(value: Any) -> Any:
-    """Copy a value that has no shape. A view of a dict becomes a list or a dict."""
+    """Copy a value of a class that has no `Shape`. A view of a dict becomes a list or a dict."""
     items: Any = value
     if isinstance(value, MappingView | MappingProxyType):
         return copy_value(dict(items) if isinstance(value, MappingProxyType) else list(items))
@@ -115,7 +115,7 @@ def _copy_other(value: Any) -> Any:
 
 
 def detach(rejection: ErrorResult, check: Callable[[], None] | None = None) -> ErrorResult:
-    """Return a copy that shares nothing with the machine: neither its state nor its stack frames.
+    """Return a deep copy of a rejection, without references to the machine's state or stack frames.
 
     If `check` ends the copy, this returns the original. So the caller must then check again.
     """
@@ -146,7 +146,7 @@ def ancestry(cls: type[ErrorResult]) -> list[tuple[str, str]]:
 
 
 def _saved_name(cls: type) -> str:
-    """Return the qualified name, with any `__tag__` in place of the class's own."""
+    """Return a class's qualified name, with the last component replaced by its `__tag__`, if any."""
     return cls.__qualname__.removesuffix(cls.__name__) + name_of(cls)
 
 

@@ -32,7 +32,7 @@ _NO_MATCH: Final[Any] = object()
 
 
 class _Tuple(NamedTuple):
-    """A tuple type. One that `is_variadic` has a single item."""
+    """A tuple type within a key. If it `is_variadic`, as `tuple[int, ...]` is, `items` has one type."""
 
     items: tuple["KeyType", ...]
     is_variadic: bool
@@ -49,7 +49,7 @@ class _Tuple(NamedTuple):
 
 
 class KeyType:
-    """The union of some declared types, for each of which `has_sort_keys` holds.
+    """Converts keys and range bounds to a `Table`'s declared key type, which may be a union.
 
     Args:
         takes_values: Whether to convert a value to a member that does not equal it.
@@ -90,31 +90,31 @@ class KeyType:
         return " | ".join(sorted({*names, *map(str, self._tuples)}))
 
     def lenient(self) -> "KeyType":
-        """Return this type for a migration, which passes what may be of an earlier type as it is."""
+        """Return a copy for migrations, which lets an unconvertible key pass instead of raising."""
         lenient = copy(self)
         lenient._is_strict = False
         return lenient
 
     def is_ambiguous(self) -> bool:
-        """Return True if the value of a member is a key too, and another one than the member."""
+        """Return True if an enum member's plain value is also a valid key, distinct from the member."""
         members = (each for cls in self._enums for each in cls.__members__.values())
         is_direct = any(self._convert(it.value, is_bound=False) != it for it in members)
         return is_direct or any(it.is_ambiguous() for each in self._tuples for it in each.items)
 
     def key(self, key: Any) -> Any:
-        """Return a key to store, or raise `TypeError`."""
+        """Convert a key to the declared type before it is stored, or raise `TypeError`."""
         if key.__class__ is tuple and (*map(type, key),) in self._exact_items:
             return key
         return self._require(key, self._convert(key, is_bound=False), "the key ")
 
     def bound(self, bound: Any, name: str = "the key ") -> Any:
-        """Return what to compare the keys with, or raise a `TypeError` that starts with `name`."""
+        """Convert a range bound or a lookup key to the declared type. An error starts with `name`."""
         if bound.__class__ is tuple and (*map(type, bound),) in self._exact_items:
             return bound
         return self._require(bound, self._convert(bound, is_bound=True), name)
 
     def has_sort_key(self, key: Any, sort_key: bytes) -> bool:
-        """Return False for a stored key that is not where this type would put it."""
+        """Return True if a stored key, converted to this type, still has the given sort key."""
         if not self._is_strict:
             return True
         converted = self._convert(key, is_bound=True)
@@ -152,7 +152,7 @@ class KeyType:
         return next(self._equivalents(key, is_bound=is_bound), _NO_MATCH)
 
     def _convert_tuple(self, key: Any, *, is_bound: bool) -> Any:
-        """In a union, a type that needs no conversion comes first."""
+        """Convert a tuple to one of the tuple types, preferring a type that needs no conversion."""
         found = _NO_MATCH
         for each in self._tuples:
             if (types := each.item_types(len(key), may_be_short=is_bound)) is None:
@@ -168,7 +168,7 @@ class KeyType:
         return found
 
     def _equivalents(self, key: Any, *, is_bound: bool) -> Iterator[Any]:
-        """Yield what a value of another class may become, the best first."""
+        """Yield the equivalents of a key among the declared classes, the best first."""
         classes = self.exact
         if isinstance(key, str) and str in classes:
             yield str.__str__(key)
@@ -231,7 +231,7 @@ def _equal_numbers(number: Any, classes: list[Any]) -> Iterator[Any]:
 
 
 def _members_with(cls: Any, value: Any) -> Iterator[Any]:
-    """Yield the member with a value. Calling the class could run `_missing_`, which may return any."""
+    """Yield the enum member that has a value, without calling the enum's `_missing_`."""
     if isinstance(value, Enum):
         return
     yield from (each for each in cls.__members__.values() if each.value == value)

@@ -1,4 +1,4 @@
-"""Encode keys so that equal keys have equal bytes, which sort as the keys do.
+"""Encode keys as *sort keys*: bytes that are equal if the keys are, and that sort as the keys do.
 
 `1`, `1.0` and `True` are one key, as in a dict. Keys that Python cannot compare are ordered by their kind.
 The bytes name no class, and are part of the log format. Records are unsupported, because their equality is
@@ -56,11 +56,11 @@ _DAY_MICROSECONDS: Final = 86_400_000_000
 
 
 class UnsupportedKey(TypeError):
-    """A hashable value has no sort key in the order of keys."""
+    """A value cannot be a key, because it has no sort key."""
 
 
 def sort_key_of(key: Any) -> bytes:
-    """Return the bytes of a key. Raise `TypeError` if it has none."""
+    """Return the sort key of a dict's key or a set's item. Raise `TypeError` if it has none."""
     parts: Any = key
     if isinstance(key, str):
         return _TEXT + key.encode(errors="surrogatepass").replace(END, _ESCAPED) + END
@@ -76,7 +76,7 @@ def sort_key_of(key: Any) -> bytes:
 
 
 def table_sort_key_of(key: Any) -> bytes:
-    """Do `sort_key_of` for the key of a `Table`. The commonest keys come first, for speed."""
+    """Return the sort key of a `Table`'s key, which may also be a `datetime` or a `Decimal`."""
     parts: Any = key
     if type(key) is int and 0 <= key < 2**64:
         size = (key.bit_length() + 7) // 8
@@ -93,7 +93,7 @@ def table_sort_key_of(key: Any) -> bytes:
 
 
 def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
-    """Yield the bytes that precede a key and each item within it, and the kind that follows them."""
+    """For a key and each item nested in it, yield the sort key's bytes before it, and its kind."""
     parts: Any = key
     if isinstance(key, tuple):
         yield before, KINDS[_TUPLE]
@@ -106,7 +106,7 @@ def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
 
 
 def stored_key(key: Any, sort_key: bytes) -> Any:
-    """Return a key with a fixed offset in place of each time zone.
+    """Return a key with each time zone in it replaced by the fixed UTC offset of that moment.
 
     New rules for a zone would move a time away from its sort key. Python also takes both occurrences of a
     repeated hour for equal within their zone, and neither for equal to a time in another.
@@ -134,7 +134,7 @@ def _moment(moment: datetime) -> bytes:
 
 
 def _decimal(number: Decimal) -> bytes:
-    """Sort a decimal among the other numbers: after the float below it, and there by its digits."""
+    """Return a `Decimal`'s sort key: that of the float below it, followed by its digits."""
     exponent = number.as_tuple().exponent
     if not isinstance(exponent, int):
         return sort_key_of(float("nan" if number.is_nan() else number))
@@ -196,7 +196,7 @@ def _other(key: Any) -> bytes:
 
 
 def has_sort_keys(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
-    """Return True if `sort_key_of`, or `table_sort_key_of`, tells all keys of a declared type apart."""
+    """Return True if every key of a declared type gets a sort key that no unequal key shares."""
     enums: set[type] = set()
     members = [*map(bare_type, union_members(bare_type(of)))]
     for member in members:
@@ -216,7 +216,7 @@ def has_sort_keys(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
 
 
 def require_same_key(stored: object, key: object) -> None:
-    """Refuse a key that has the sort key of another, which only members of two enums can."""
+    """Raise `UnsupportedKey` if two unequal keys share a sort key, as members of two enums can."""
     if stored != key and stored != stored_key(key, table_sort_key_of(key)):
         raise UnsupportedKey(
             f"{key!r:.100} and {stored!r:.100} cannot be told apart as keys; use members of one enum"

@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-A record is its name and its fields, but its saved parts also show the *form* of the class that wrote it. A
+A record is its name and its fields, but its saved parts also show the *kind* of class that wrote it. A
 Pydantic model adds three parts of its own, and an instance may have attributes that are not fields.
 
-`convert` translates through the simplest form, which has one part for each attribute. A model's extra fields
+`convert` translates through the simplest kind, which has one part for each attribute. A model's extra fields
 and private attributes become attributes, and become what they were when a model reads them again. Only
 `model_fields_set` has no counterpart, so a model counts every saved field as set.
 
@@ -39,14 +39,14 @@ from mosaik.state_machine.values.shapes import (
 
 
 def is_foreign(shape: Shape, names: Names) -> bool:
-    """Return True if a record's parts need `convert` before its class can be built from them."""
+    """Return True if another kind of class saved these parts, so that they need `convert`."""
     if is_model(shape.cls):
         return FIELDS_SET not in names or (EXTRA in names) == shape.cls.__pydantic_root_model__
     return FIELDS_SET in names or not all(map(shape.holds, names))
 
 
 def convert(shape: Shape, saved: dict[str, Any], *, may_drop: bool) -> dict[str, Any]:
-    """Return a record's parts in the form of its class.
+    """Convert a record's saved parts to those that its present kind of class expects.
 
     Raise `UnsupportedValue` for an attribute that has no room, unless `may_drop`.
     """
@@ -91,7 +91,7 @@ def in_field_order(shape: Shape, parts: dict[str, Any]) -> Split:
 
 
 def is_left_to_class(cls: Any, name: str) -> bool:
-    """Return True for a field that the class computes, or whose default there cannot be saved."""
+    """Return True if a field is a descriptor, or has a class-level default that cannot be saved."""
     found = getattr_static(cls, name, None)
     if type(found) in ATOMS or isinstance(found, MemberDescriptorType) or issubclass(cls, tuple):
         return False
@@ -100,7 +100,7 @@ def is_left_to_class(cls: Any, name: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def class_defaults(cls: Any) -> dict[str, Any]:
-    """Return the values that an instance takes from its class for the fields that it lacks.
+    """Return the class-level defaults that an instance shows for the fields that it does not store.
 
     A dataclass leaves a default with `init=False` there, and msgspec one that it did not decode.
     """

@@ -21,7 +21,7 @@ _values: Final = dict[str, Any].values
 
 
 class ObjectState(NamedTuple):
-    """The contents of one object at one moment. They are unknown if its class has no `shape`."""
+    """A shallow snapshot of one object's parts. It is empty if the object's class has no `Shape`."""
 
     value: Any
     shape: Shape | None
@@ -29,7 +29,7 @@ class ObjectState(NamedTuple):
     parts: Sequence[Any] = ()
 
     def has_changed(self) -> bool:
-        """Return True if the object is known to have other parts now, or another class."""
+        """Return True if the object's parts or class are known to differ from this snapshot."""
         if self.shape is None:
             return False
         if self.value.__class__ is not self.shape.cls:
@@ -42,7 +42,7 @@ class ObjectState(NamedTuple):
         return not all(map(_is_same_part, names or repeat(""), parts, self.parts))
 
     def restore(self) -> None:
-        """Give the object these parts again, or raise `UnsupportedValue`."""
+        """Put the remembered parts back into the object, or raise `UnsupportedValue`."""
         if self.shape is None:
             raise UnsupportedValue(
                 f"it was given a {type(self.value).__name__}, through which it may have changed "
@@ -58,7 +58,7 @@ class ObjectState(NamedTuple):
 
 
 class RecordStates(NamedTuple):
-    """The contents of many records of one class, which cost less to save than an `ObjectState` each."""
+    """A shallow snapshot of many records of one class. It is cheaper than an `ObjectState` for each."""
 
     values: Sequence[Any]
     shape: Shape
@@ -80,7 +80,7 @@ State = ObjectState | RecordStates
 
 
 def states_within(value: Any, seen: dict[int, Any], skip: type | None) -> Iterator[State]:
-    """Yield the state of each object in a value that can change.
+    """Yield a shallow snapshot of each mutable object within a value.
 
     It enters neither the objects in `seen`, which it extends by `id`, nor the instances of `skip`. A record
     may still be yielded again by a later call, so restore the states from the last to the first.

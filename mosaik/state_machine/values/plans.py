@@ -46,7 +46,7 @@ class Unplanned(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _WritePlan:
-    """How to write the values of a class. `headers` has a header and its name, by the names of the parts."""
+    """How to write the instances of one class. `headers` caches each header and its id, by part names."""
 
     shape: Shape
     has_identity: bool
@@ -59,7 +59,7 @@ Written = tuple[list[Any], dict[bytes, int], set[int]]
 
 
 class PlannedWriter:
-    """Writes each value as a new `Writer` with these arguments would. Several threads may use it."""
+    """A faster `Writer` that produces the same tokens from per-class plans. It is thread-safe."""
 
     def __init__(self, classes: Classes, name_header: Callable[[bytes], bytes]) -> None:
         self._classes = classes
@@ -73,7 +73,7 @@ class PlannedWriter:
         ]
 
     def write_flat(self, value: Any) -> tuple[bytes, tuple[bytes], tuple[int, ...]] | None:
-        """If a value has only atoms and a known header, pack the parts and then the header's name.
+        """Encode a value whose parts are all atoms, if its header is cached. Otherwise return None.
 
         Also return the header and, if the value has an identity, its `id`.
         """
@@ -89,7 +89,7 @@ class PlannedWriter:
         return pack((*parts, name)), (header,), (id(value),) if plan.has_identity else ()
 
     def write(self, value: Any, check: Callable[[], None]) -> Written:
-        """Write a value that is no atom, and call `check` now and then. It may raise `Unplanned`."""
+        """Return the tokens of a non-atomic value, calling `check` now and then. It may raise `Unplanned`."""
         written: Written = [], {}, set()
         try:
             self._write(value, written, check, 0, False)
@@ -141,7 +141,7 @@ class PlannedWriter:
     def _write_utc(
         self, parts: Sequence[Any], tokens: list[Any], numbers: dict[bytes, int]
     ) -> None:
-        """Write the parts of a time in the usual zone, which is a `timezone` of a `timedelta` of zeros."""
+        """Append the tokens of a `datetime` or `time` in UTC, without walking its `timezone` object."""
         text, _, fold = parts
         tokens.append(text)
         for count, header, name in self._utc:
@@ -167,7 +167,7 @@ class PlannedWriter:
 
 @dataclass(frozen=True, slots=True)
 class ReadPlan:
-    """How to read the values of a header.
+    """How to build the values that have one header.
 
     Attributes:
         build: Returns a value, given parts that do not refer to it.
@@ -191,7 +191,7 @@ def read_plan(classes: Classes, layout: Layout) -> ReadPlan:
 
 
 def _is_immutable(classes: Classes, layout: Layout) -> bool:
-    """Return `ReadPlan.is_immutable`, which includes the defaults that reading adds."""
+    """Return True if a value read with this layout is immutable, including the defaults it gains."""
     shape = layout.shape
     if layout.has_identity or shape.is_mutable or shape.may_change or layout.is_foreign:
         return False
@@ -204,7 +204,7 @@ def _is_immutable(classes: Classes, layout: Layout) -> bool:
 
 
 def read_planned(tokens: list[Any], plans: dict[bytes, ReadPlan]) -> tuple[Any, list[ReadPlan]]:
-    """Return the value of unpacked tokens, and the plans that it took.
+    """Build a value from unpacked tokens, and return it with the plans that were used.
 
     `plans` are by the names of headers. It raises `Unplanned` also if one is missing.
     """

@@ -35,7 +35,7 @@ def read_only_copy(value: Any, refusal: Callable[[], Exception]) -> Any:
 
 
 def has_mutable_record(value: Any) -> bool:
-    """Return True if the read-only copy of a value has a part that accepts writes all the same."""
+    """Return True if a value contains a mutable object that `read_only_copy` cannot protect."""
     shapes = (state.shape for state in states_within(value, {}, None))
     return any(
         it is None or ((it.is_mutable or it.may_change) and it.cls not in (*_SUBCLASSES, StableSet))
@@ -44,7 +44,7 @@ def has_mutable_record(value: Any) -> bool:
 
 
 class _ReadOnly(Shape):
-    """Builds a container, which accepts writes until it has its `_refusal`."""
+    """The shape of a read-only container. The container is filled first, and then refuses writes."""
 
     is_mutable = True
 
@@ -79,7 +79,7 @@ def _real(container: Any) -> Any:
 
 
 def _missing(container: Any, key: Any) -> Any:
-    """Answer as a `defaultdict` does, without storing the answer."""
+    """Return a read-only default for a key that a `defaultdict` lacks, without inserting the key."""
     if container.default_factory is None:
         raise KeyError(key)
     return read_only_copy(container.default_factory(), container._refusal)

@@ -1,4 +1,4 @@
-"""The attributes of a `Rejected`, which a `Machine` describes as it does the fields of a record."""
+"""Describe the attributes of a `Rejected` subclass as fields, so that the schema can include them."""
 
 import inspect
 from collections.abc import Iterator

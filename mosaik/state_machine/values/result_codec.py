@@ -65,7 +65,7 @@ def is_error(encoded: bytes) -> bool:
 
 
 def stand_in_for(encoded: bytes) -> bytes:
-    """Return what remains of an encoded result when it is dropped."""
+    """Return the marker that replaces a dropped result. It tells only whether that was an error."""
     if encoded in STAND_INS:
         return encoded
     return NO_ERROR if is_error(encoded) else NO_RESULT
@@ -158,7 +158,10 @@ class ResultCodec:
         return encoded if len(encoded) <= _MAX_RESULT else b""
 
     def encode_within(self, result: Any, check: Callable[[], None]) -> bytes:
-        """Do `encode`, and call ``check`` now and then. Once that has raised, it must keep raising."""
+        """Encode a result as `encode` does, calling ``check`` now and then.
+
+        Once ``check`` has raised, it must keep raising.
+        """
         self._check = check
         try:
             encoded = self.encode(result)
@@ -173,7 +176,7 @@ class ResultCodec:
         return self.encode(result) or (NO_ERROR if isinstance(result, ERROR_RESULTS) else NO_RESULT)
 
     def describe_problem(self, result: Any, path: str = "result") -> str:
-        """Say why `encode` returned no bytes for a value, which the text calls `path`."""
+        """Say why `encode` failed for a result. The message calls the result `path`."""
         try:
             if isinstance(result, ERROR_RESULTS):
                 self._encode_rejection(result)
@@ -248,7 +251,7 @@ class ResultCodec:
         return _encode({"names": names, "arguments": arguments, "attributes": attributes})
 
     def _encode_part(self, value: Any) -> tuple[bytes, str]:
-        """Encode a value of a rejection, with the text that stands in if it cannot be decoded."""
+        """Encode an argument or attribute of a rejection, with its `repr` as a fallback for the reader."""
         if type(value) in ATOMS:
             return self.encode(value), ""
         return b"" if isinstance(value, ERROR_RESULTS) else self.encode(value), repr(value)[:1000]
@@ -265,7 +268,7 @@ class ResultCodec:
         attributes: dict[str, Any],
         fields: Sequence[str] = (),
     ) -> ErrorResult:
-        """Only a `Machine` writes and reads `fields`."""
+        """Rebuild a rejection from its decoded parts. Only the codec of a `Machine` uses `fields`."""
         cls = find_rejection(names)
         self._declare_rejection(cls)
         decoded = {name: self._decode_part(each) for name, each in attributes.items()}

@@ -134,7 +134,7 @@ class SegmentedDict(MutableMapping[K, V]):
         return self._segments[number]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Describe the items alone, because equal replicas may divide them into different segments."""
+        """Pickle only the items, because equal replicas may divide them into different segments."""
         return type(self), (), None, None, iter(self.copy().items())
 
     def __repr__(self) -> str:

@@ -25,7 +25,7 @@ def _encode(item: Any) -> bytes:
 
 
 def _sort_key(items: Iterable[object]) -> Callable[[Any], Any] | None:
-    """Return None if the items have a natural total order, and otherwise a key that gives them one."""
+    """Return the `key=` function that orders a set's items, or None if they sort naturally."""
     classes = set(map(type, items))
     return None if classes in ({str}, {bytes}, {int}) else _encode
 
@@ -56,6 +56,6 @@ class StableFrozenSet(frozenset[Any]):
 
 
 def stable_set_type(of: Any) -> type[Any] | None:
-    """Return the class that holds values of a declared set type, or None for any other type."""
+    """Return `StableSet` or `StableFrozenSet` for a declared set type, and None for any other type."""
     cls = class_in(of)
     return StableSet if cls is set else StableFrozenSet if cls is frozenset else None

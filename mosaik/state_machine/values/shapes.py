@@ -1,4 +1,4 @@
-"""How the values of each supported class are taken apart and put together again.
+"""`Shape`: splits the instances of a supported class into parts, and rebuilds them from those.
 
 A value is an *atom*, or has a *shape* that splits it into *parts*, which are values too. Splitting is
 shallow. Records are split and built through their instance dicts and slots, so attributes that are not
@@ -103,7 +103,7 @@ class Shape:
         return None
 
     def new(self) -> Any:
-        """Return an empty mutable value. Its parts may refer to it, so it must exist before them."""
+        """Return an empty instance of a mutable class, for `build` to fill. Cyclic parts can refer to it."""
         return self.cls()
 
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
@@ -117,24 +117,24 @@ class Shape:
         return tuple if self.cls is tuple else partial(self.build, None, names)
 
     def refill(self, value: Any, names: Names, parts: Sequence[Any]) -> None:
-        """Replace the parts of a value that can change, or raise `UnsupportedValue`."""
+        """Replace the parts of a mutable value in place, or raise `UnsupportedValue`."""
         value.clear()
         self.build(value, names, parts)
 
     def holds(self, name: str) -> bool:
-        """Return True if a record has room for a part with this name."""
+        """Return True if instances of this record class can store an attribute with this name."""
         return True
 
     def ordered(self, names: Names) -> Names:
-        """Return the names that `split` gives for a value that was built with these."""
+        """Return these part names in the order in which `split` would return them."""
         return names
 
     def hashed(self, parts: Sequence[Any]) -> int:
-        """Return how many of the first parts are keys."""
+        """Return how many leading parts are dict keys or set items, and so must be immutable."""
         return len(parts) if self.is_unordered else 0
 
     def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
-        """Return the step of a path that leads from a value to one of its parts."""
+        """Return the suffix that names part `at` in an error's path, such as ".total" or "[item]"."""
         return f".{names[at]}" if names else "[item]"
 
 
@@ -160,7 +160,7 @@ class _Scalar(Shape):
 
 
 class _DateTime(Shape):
-    """A `datetime` has the parts of a `time`. `replace` would take several times as long as `combine`."""
+    """The shape of a `datetime`. It uses `combine`, which is several times as fast as `replace`."""
 
     is_scalar = True
 
@@ -185,7 +185,7 @@ class _DateTime(Shape):
 
 
 class _Registered(_Scalar):
-    """A class from `register_type`. Its one part is an atom, so a value need not exist before it."""
+    """The shape of a class from `register_type`. Its only part is the atom that its encoder returns."""
 
     is_scalar = False
     may_change = True
@@ -207,7 +207,10 @@ class _Registered(_Scalar):
 
 
 class _Text(_Scalar):
-    """A text class. The name of its part tells a reader without the class how to show it."""
+    """The shape of a class that is saved as text, such as a path, a URL or a secret.
+
+    The name of its part tells a reader without the class how to show it.
+    """
 
     def __init__(self, cls: Any) -> None:
         super().__init__(cls, to_text, partial(from_text, cls))
@@ -223,7 +226,7 @@ class _Text(_Scalar):
 
 
 class MemberShape(Shape):
-    """A member of an enum. Its value identifies it if that is an atom, and otherwise its name."""
+    """The shape of an enum. A member is saved by its value if that is an atom, and otherwise by name."""
 
     is_scalar = True
 
@@ -324,7 +327,7 @@ class _Deque(_List):
 
 
 class _Dict(Shape):
-    """A dict's parts are its keys, then its values, then the factory of a `defaultdict`."""
+    """The shape of a dict. The parts are the keys, then the values, then any `defaultdict` factory."""
 
     is_mutable = True
 
@@ -361,7 +364,7 @@ class _FrozenDict(_Dict):
 
 
 class _Object(Shape):
-    """An instance whose whole state is in its dict and its slots."""
+    """The shape of a class whose instances keep all their state in `__dict__` and slots."""
 
     is_object = True
 
@@ -458,7 +461,7 @@ class _Object(Shape):
 
 
 class _Model(_Object):
-    """A Pydantic model. If it has just the usual slots, its dict is read and written as a whole."""
+    """The shape of a Pydantic model. Without slots of its own, its `__dict__` is copied as a whole."""
 
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
@@ -513,7 +516,7 @@ class _Model(_Object):
 
 
 class _RenamedModel(_Model):
-    """A model with `StoredAs`. Its part `FIELDS_SET` has the stored names."""
+    """The shape of a Pydantic model with `StoredAs` fields. `FIELDS_SET` is saved with stored names."""
 
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
@@ -543,7 +546,7 @@ class _RenamedModel(_Model):
 
 
 class _Struct(_Object):
-    """msgspec creates a struct only through its constructor, which calls `__post_init__`."""
+    """The shape of a msgspec struct. Only its constructor can create one, and that calls `__post_init__`."""
 
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
@@ -592,7 +595,7 @@ def cached_properties(cls: Any) -> list[str]:
 def _in_stored_order(
     members: Mapping[str, Any], stored: Mapping[str, str]
 ) -> Iterable[tuple[str, Any]]:
-    """Python sorts the slots of a class by name, so a rename would change the order of the parts."""
+    """Sort a class's slots by stored name, so that renaming one does not reorder the saved parts."""
     if stored.keys().isdisjoint(members):
         return members.items()
     return sorted(members.items(), key=lambda it: stored.get(it[0], it[0]))
@@ -606,7 +609,10 @@ def _is_hidden(cls: Any, slot: str) -> bool:
 
 
 def _merged(keys: Sequence[Any]) -> UnsupportedValue:
-    """No schema shows an edit within an `__eq__`, and the next write would save only one of the entries."""
+    """Return the error for saved keys that have become equal, as after an edit of an `__eq__`.
+
+    No schema shows such an edit, and the next write would save only one of the entries.
+    """
     classes = " or ".join(sorted({key.__class__.__name__ for key in keys}))
     return UnsupportedValue(
         f"keys of the class {classes:.200} were different when they were saved, and are equal now; "

@@ -67,7 +67,7 @@ _ROOT: Final = Shape(tuple)
 
 
 class _Frame(NamedTuple):
-    """A value whose parts are being written. The next one is `at`, and the first `hashed` are keys."""
+    """A value that is being written. `at` is its next part, and its first `hashed` parts are keys."""
 
     shape: Shape
     names: Names
@@ -144,7 +144,10 @@ def _steps(stack: list[_Frame]) -> str:
 
 
 def plain_shape(classes: Classes, cls: Any) -> Shape | None:
-    """Return a class's shape if a `Writer` writes each part as a value, except for retired fields."""
+    """Return a class's shape, or None if the `Writer` may omit fields or handle a factory for it.
+
+    Omitting retired fields does not count.
+    """
     shape, later, _, _ = _describe(cls)
     has_pending = any(it is not ANY_VALUE for it in classes.omitted.get(cls, {}).values())
     omits = (later and classes.omits_since) or has_pending
@@ -161,12 +164,12 @@ def without_fields(cls: Any, names: Names, parts: Sequence[Any], omitted: Names)
 
 
 def is_complete(cls: Any, names: Names) -> bool:
-    """Return True if a value with these parts leaves no field to its class, so a `Writer` adds none."""
+    """Return True if these part names include every field that has a class-level default."""
     return _describe(cls).inherited.keys() <= {*names}
 
 
 def flat_shape(classes: Classes, cls: Any) -> Shape | None:
-    """Return a class's shape if a `Writer` writes a value of atoms as just its header and its parts.
+    """Return a class's shape if an instance made of atoms is written as just a header and its parts.
 
     That holds only for a value whose parts have the names in a header that the writer has produced.
     """
@@ -175,7 +178,7 @@ def flat_shape(classes: Classes, cls: Any) -> Shape | None:
 
 
 def unset_defaults(classes: Classes, layout: Layout) -> dict[str, Any]:
-    """Return the values of those `unset` fields that have one. A factory never left a field unset."""
+    """Return the defaults of the fields that the saved instance had left unset, calling no factory."""
     defaults: dict[str, Any] = {}
     for field in layout.unset:
         with suppress(TypeError):
@@ -204,7 +207,7 @@ class Writer:
         self._omits = omits
 
     def chunks(self, value: Any, path: str = "value") -> Iterator[bytes]:
-        """Write a value. It raises as `tokens` does."""
+        """Write a value as encoded chunks of tokens, or raise `UnsupportedValue`."""
         for tokens in self.tokens(value, path):
             yield from _chunks(tokens)
 
@@ -288,7 +291,7 @@ class Writer:
     def _completed(
         self, shape: Shape, names: Names, parts: Sequence[Any], inherited: dict[str, Any]
     ) -> Split:
-        """Add the fields that an instance leaves to its class, whose defaults a release may change."""
+        """Add the fields that an instance takes from its class, since a release may change those defaults."""
         lacking = {name: each for name, each in inherited.items() if name not in names}
         for each in lacking.values():
             list(states_within(each, self.constants, None))
@@ -303,7 +306,7 @@ class Writer:
         return self._name_header(header) if number is None else number
 
     def _objects_if_equal(self, value: Any, other: Any) -> set[int] | None:
-        """Return the `id` of each mutable object in a value that is saved as `other` is, or None."""
+        """Return the ids of a value's mutable objects if it is saved exactly as `other` is, else None."""
         shape = shape_of(value.__class__)
         if shape is not shape_of(other.__class__):
             return None
@@ -445,7 +448,7 @@ class Reader:
         return tuple(given), [*given.values()]
 
     def _adapted(self, layout: Layout, parts: list[Any]) -> Split:
-        """Return a record's parts as its class has them now."""
+        """Adapt a record's saved parts to its present class, by dropping fields and adding defaults."""
         shape, classes = layout.shape, self._classes
         saved = zip(layout.names, parts, strict=True)
         if layout.skipped:

@@ -114,7 +114,7 @@ class Table(MutableMapping[K, V]):
     def _limits(
         self, start: object, stop: object, prefix: object, after: object, reverse: bool
     ) -> tuple[bytes, bytes]:
-        """Return the lowest sort key of a range, and the sort key before which it ends."""
+        """Return the sort keys that bound a range: the lower one inclusive, the upper one exclusive."""
         cursor: Any = after
         if type(after) is list:  # JSON has no tuples.
             cursor = tuple(cursor)
@@ -130,7 +130,7 @@ class Table(MutableMapping[K, V]):
         return low, high
 
     def _bound(self, name: str, given: object) -> tuple[Any, bytes]:
-        """Return a bound in the declared type, and its bytes."""
+        """Convert a range bound to the declared key type, and return it with its sort key."""
         bound = given if self._key_type is None else self._key_type.bound(given, f"{name}=")
         for before, kind in parts_of(bound):
             others = self._incomparable(before, kind)
@@ -147,7 +147,7 @@ class Table(MutableMapping[K, V]):
         return bound, table_sort_key_of(bound)
 
     def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
-        """Return the other kinds that follow some bytes, if they are there by mistake, each with a row.
+        """Find stored keys that a bound of this `kind` cannot be compared with, after the prefix `before`.
 
         Kinds are sorted apart, so a range would have all or none of those rows, whatever their values are.
         """
@@ -166,7 +166,7 @@ class Table(MutableMapping[K, V]):
         ]
 
     def _is_stray(self, sort_key: bytes, kinds: set[str], has_own_kind: bool) -> bool:
-        """Return True if a row has another kind than a bound, and no declared union explains that."""
+        """Return True if a row's key has another kind than a bound, and no declared union explains that."""
         if self._key_type is None:
             return not has_own_kind or KINDS[MEMBER] in kinds
         return not self._key_type.has_sort_key(self._key_at(sort_key), sort_key)
@@ -188,7 +188,7 @@ class Table(MutableMapping[K, V]):
         return next(self._pairs.irange(low, high, (True, False)), None)
 
     def _sort_keys(self, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
-        """Iterate without decoding any row. The table must not change meanwhile."""
+        """Iterate over the sort keys in a range. The table must not change meanwhile."""
         return self._pairs.irange(low, high, (True, False), reverse)
 
     def _estimate_between(self, low: bytes, high: bytes) -> int:
@@ -283,12 +283,12 @@ def locate(table: Table[Any, Any], bounds: Bounds) -> tuple[bytes, bytes, int]:
 
 
 def set_key_type(table: Table[Any, Any], key_type: KeyType | None) -> None:
-    """Make a real table convert the keys and bounds that it gets from now on."""
+    """Make an in-memory `Table` convert the keys and bounds that it is given from now on."""
     table._key_type = key_type  # pyright: ignore[reportPrivateUsage]
 
 
 def convert_keys(table: Table[Any, Any], key_type: KeyType) -> None:
-    """Do `set_key_type`, and convert the keys that the table has. Raise `TypeError` before any change."""
+    """Set a table's key type, and convert its existing keys. A `TypeError` leaves it unchanged."""
     changed = [(old, new) for old in table if (new := key_type.key(old)) is not old]
     set_key_type(table, None)
     table.update([(new, table.pop(old)) for old, new in changed])

@@ -1,4 +1,4 @@
-"""Read a small value without a walk, if one of the same structure has been read before.
+"""Decode a small value quickly, with a template learned from an earlier value of the same structure.
 
 Theory of operation
 -------------------
@@ -55,7 +55,7 @@ class _Family:
 
 
 class Templates:
-    """The templates for the values of one machine. Several threads may use it."""
+    """The cache of decoding templates for the values of one machine. It is thread-safe."""
 
     def __init__(self) -> None:
         #: By the number of tokens, and the name of the first header.
@@ -63,7 +63,7 @@ class Templates:
         self._count = 0
 
     def read(self, tokens: list[Any]) -> tuple[Any, list[ReadPlan]] | None:
-        """Do `read_planned`. Return None if no template fits, or the value has a fault."""
+        """Return what `read_planned` would, using a template. Return None if none fits or decoding fails."""
         try:
             for family in self._known.get((len(tokens), tokens[0][1]), ()):
                 template = family.templates.get(pack(family.structure_of(tokens)))
@@ -81,7 +81,7 @@ class Templates:
         return None
 
     def learn(self, tokens: list[Any], plans: list[ReadPlan]) -> None:
-        """Add a template, if there is room, for tokens that `read_planned` has read with these plans."""
+        """Derive a template from tokens that `read_planned` has just read, unless the cache is full."""
         if len(tokens) > _MAX_TOKENS or not plans or self._count >= _MAX_TEMPLATES:
             return
         families = self._known.setdefault((len(tokens), tokens[0][1]), [])
@@ -97,7 +97,7 @@ class Templates:
 
 
 def _template_of(tokens: list[Any], plans: list[ReadPlan]) -> tuple[list[int], _Template]:
-    """Return the positions of a value's structure, and its template."""
+    """Return the indices of the tokens that form a value's structure, and the template for that."""
     picked: list[int] = []
     constants: list[Any] = []
     steps: list[tuple[slice, _Build]] = []
@@ -133,7 +133,7 @@ def _template_of(tokens: list[Any], plans: list[ReadPlan]) -> tuple[list[int], _
 
 
 def _picker(positions: list[int]) -> Callable[[list[Any]], Any]:
-    """Return an `itemgetter` that gives a sequence even for less than two positions."""
+    """Return an `itemgetter` that returns a sequence even for fewer than two positions."""
     if len(positions) > 1:
         return itemgetter(*positions)
     return lambda tokens: [tokens[at] for at in positions]

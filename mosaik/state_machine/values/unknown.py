@@ -67,7 +67,7 @@ def literals_digest(of: Any) -> bytes:
 
 
 def replace_unknown_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
-    """Return a result with an `Unknown` for each value that the `Literal` in its place lacks.
+    """Return a result in which each value that its declared `Literal` lacks is an `Unknown`.
 
     `done` has the objects that were visited, by `id`, because a result may contain itself.
     """

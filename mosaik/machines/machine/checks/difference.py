@@ -52,7 +52,9 @@ Head = tuple[int, Cell]
 
 
 class Difference:
-    """The values of `wide` that `narrow` lacks. Without `wide`, all that it lacks. Threads may share it.
+    """Finds the stored values that the schema `wide` allows and `narrow` does not.
+
+    It is thread-safe. Without `wide`, it finds all values that `narrow` does not allow.
 
     Unless it `is_exact`, a value of `wide` fits if it can be converted; see `mosaik.schema.conversions`.
     """
@@ -83,7 +85,7 @@ class Difference:
         return Outliner(each.schema for each in (self._narrow, self._wide) if each is not None)
 
     def concerns(self, name: str, rows: Rows) -> bool:
-        """Return False if an attribute certainly has no such value. It reads only the headers."""
+        """Return False if the headers alone prove that an attribute has no such value."""
         if name in self._attributes:
             return True
         leaves = rows.collections[HEADERS].scan() if HEADERS in rows.collections else ()
@@ -91,7 +93,10 @@ class Difference:
         return self._has_suspect(ids, partial(find_header, rows))
 
     def find(self, name: str, head: Head, row: Row | None, header_of: HeaderOf) -> Misfit | None:
-        """Check the head of an attribute, or one of its rows. A cell without bytes is skipped."""
+        """Return the misfit in an attribute's head or in one of its rows, or None.
+
+        Unencoded cells are skipped.
+        """
         kind, container = head
         key, value = row or (None, container)
         if kind == INDEXED and key and type(key) is bytes:
@@ -119,7 +124,10 @@ class Difference:
         return self._find(stored, label or name, lambda schema: schema.attributes.get(name))
 
     def find_in_default(self, tag: str, name: str, encoded: bytes) -> Misfit | None:
-        """Check the recorded default of a field, whose tokens have their headers in full."""
+        """Return the misfit in a field's recorded default, or None.
+
+        Its tokens hold whole headers, not ids.
+        """
         stored = parse([*unpack(encoded), None], decode_header)
         absent, path = Class(ClassKind.RECORD), self._narrow.schema.label(tag, name)
         return self._find(stored, path, lambda it: it.classes.get(tag, absent).fields.get(name))
@@ -127,7 +135,7 @@ class Difference:
     def find_in_rows(
         self, name: str, rows: Rows, check: Callable[[], None]
     ) -> tuple[Misfit, Any] | None:
-        """Return an attribute's first misfit, with the sort key of its row or None for the head."""
+        """Return an attribute's first misfit with its row's sort key (None for the head), or None."""
         head, header_of = rows.heads.get(name), partial(find_header, rows)
         if head is None or not self.concerns(name, rows):
             return None
@@ -208,14 +216,17 @@ def _tokens(cell: Cell) -> list[Any]:
 
 
 def _type_of(field: Field | None) -> Type:
-    """An index has what its source has, and the definition in force need not be that of the code."""
+    """Return a field's type, or `Any` for a missing field or an index.
+
+    An index holds only what its source holds, and its definition in force need not be that of the code.
+    """
     if field is None or (isinstance(field, Attribute) and field.index is not None):
         return (ANY,)
     return field.type
 
 
 def _holding(container: Header, key: Any, value: Any) -> Stored:
-    """Return a container that has one row, so that a union of containers needs no special case."""
+    """Wrap one row in a container of its own, so that it can be checked against the attribute's type."""
     if container.name == "deque":
         return Stored(container, [value, None])
     if container.name == "defaultdict":

@@ -1,4 +1,4 @@
-"""Finds the parts of a stored value that a schema does not allow.
+"""Find *misfits*: the parts of a stored value that a schema does not allow.
 
 A part must have a type that its position allows. Wherever it is, its class must also be in the schema, with
 each field or member that it has.
@@ -56,7 +56,7 @@ _ANYTHING: Final[Type] = (ANY,)
 
 
 class Misfit(NamedTuple):
-    """What a value has, such as "None in Order.note". It quotes no data.
+    """Describes a stored part that a schema refuses, such as "None in Order.note". It quotes no data.
 
     Attributes:
         is_promotion: Whether a type checker would accept it, as it does an int for `float`.
@@ -101,13 +101,16 @@ class Inspector:
         return self._former_tags.get(tag, tag)
 
     def misfits(self, value: Any, of: Type, path: str) -> Misfits:
-        """Return the misfits in a value whose position has a type. `...` fits everywhere."""
+        """Return the parts of a stored value that do not fit the type `of`. `...` fits every type."""
         return self._walk([(None, value, of, path)], {}, {})
 
     def _walk(
         self, pending: list[Pending], found: Misfits, tried: dict[Hashable, Misfits]
     ) -> Misfits:
-        """Values may be deep or cyclic. It recurses only to choose among alike alternatives of a union."""
+        """Check the pending parts iteratively, because values may be deep or cyclic.
+
+        It recurses only to choose among similar members of a union.
+        """
         seen: set[Hashable] = set()
         while pending:
             position, value, of, path = pending.pop()
@@ -142,7 +145,7 @@ class Inspector:
         return self._walk([*self._parts(value, of, path, found)], found, tried)
 
     def _class_of(self, value: Any) -> tuple[str, str]:
-        """Return the name of a standard class and "", or "" and a tag."""
+        """Return (class name, "") for a value of a standard class, and ("", tag) for any other."""
         if not isinstance(value, Stored):
             return "None" if value is None else type(value).__name__, ""
         tag = self.tag_of(value.header)
@@ -183,7 +186,7 @@ class Inspector:
     def _parts(
         self, value: Stored, of: Alternative, path: str, found: Misfits
     ) -> Iterator[Pending]:
-        """Yield the parts of a value, and add what its class lacks to `found`."""
+        """Yield a value's parts with their types, and add to `found` the fields that the schema lacks."""
         kind, tag = self._class_of(value)
         arguments = of.arguments if isinstance(of, Reference) else ()
         if not tag:
@@ -227,7 +230,7 @@ class Inspector:
         return "" if name in self.schema.attributes else f"the factory of {name}"
 
     def _keys(self, value: Stored, of: Reference, found: Misfits) -> Iterator[Pending]:
-        """Do `_parts` for a `TypedDict`."""
+        """Yield a `TypedDict`'s values with their types, and add missing or unknown keys to `found`."""
         fields, label = self._class(of.name).fields, self._label(of.name)
         given = dict(value.items())
         for name in fields.keys() - given.keys():

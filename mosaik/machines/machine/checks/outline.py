@@ -1,4 +1,4 @@
-"""The *outline* of a cell: its tokens with a class in place of each atom whose value cannot matter.
+"""Reduce a cell to its *outline*, so that one type check covers all cells with the same structure.
 
 Cells with equal outlines fit the same types, and most tables have few outlines. So most rows need no walk.
 """
@@ -15,7 +15,7 @@ _MAX_TOKENS: Final = 128
 
 
 class Outliner:
-    """Knows the values that some schemas name: those of literals, and the keys that stand for fields.
+    """Computes outlines: a cell's tokens, with each atom replaced by its class unless a schema names it.
 
     The header of an enum's member names it, so its value need not be among them, unless a text with
     that value may be converted to it.
@@ -29,7 +29,7 @@ class Outliner:
             self._named = None
 
     def outline(self, tokens: list[Any]) -> Hashable | None:
-        """Return the outline of an unpacked cell, or None if it must be walked in any case."""
+        """Return the outline of an unpacked cell, or None if the cell needs a full check."""
         if (named := self._named) is None or len(tokens) > _MAX_TOKENS:
             return None
         parts: list[Any] = [tokens[-1]]
@@ -40,7 +40,10 @@ class Outliner:
 
 
 def _named_values(schema: Schema) -> Iterable[Any]:
-    """Raise `ValueError` or `SyntaxError` if they cannot be listed."""
+    """Yield the field names, literals and enum values in a schema, which outlines must keep.
+
+    Raise `ValueError` or `SyntaxError` if they cannot be listed.
+    """
     for cls in schema.classes.values():
         yield from cls.fields
     for each in schema.reachable(it.type for it in schema.attributes.values()):

@@ -68,7 +68,7 @@ class MisfitSearch:
         return misfit.text if misfit else ""
 
     def _candidates(self, rows: Rows) -> Iterator[tuple[str, Any, Row | None]]:
-        """Yield the name, sort key and cells of each head and row that may not fit, the last misfit first."""
+        """Yield the attribute, sort key and cells of each row to check, the previous misfit first."""
         if self._suspect is not None:
             name, sort_key = self._suspect
             collection = rows.collections.get(name)

@@ -9,7 +9,7 @@ from mosaik.state_machine.values.classes import Header
 
 @dataclass(slots=True, eq=False)
 class Stored:
-    """A value that is no atom. Each part is an atom or a `Stored`, and may lead back to it."""
+    """A parsed, non-atomic value. Each part is an atom or another `Stored`, and cycles are possible."""
 
     header: Header
     parts: list[Any]
@@ -21,7 +21,7 @@ class Stored:
 
 
 def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:
-    """Return the value of an unpacked cell; see `cells` and `stream` for the format."""
+    """Parse an unpacked cell into an atom or a `Stored`; see `cells` and `stream` for the format."""
     if tokens[-1] is not None:
         return Stored(header_of(tokens[-1]), tokens[:-1])
     headers: list[Header] = []

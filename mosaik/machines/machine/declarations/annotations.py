@@ -33,7 +33,7 @@ def remember_scope(cls: type) -> None:
 
 
 def scope_of_function(function: Any, machine: type) -> type:
-    """Return an owner with which `evaluate` sees the globals of a function, and a machine's local types."""
+    """Return a dummy class in whose scope `evaluate` resolves the annotations of a task's function."""
     owner = type(function.__name__, (), {"__module__": function.__module__})
     _scopes[owner] = function.__globals__, _scopes[machine][1]
     return owner

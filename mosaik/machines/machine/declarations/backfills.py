@@ -35,7 +35,7 @@ class Backfill(InternalCommand):
 
 
 class BackfillMethod(TypedMethod[Any, Any]):
-    """A method that takes a key and a row of the attribute `over`, before the arguments of its call."""
+    """A backfill's method. It takes a key and a row of the attribute `over`, then the call's arguments."""
 
     leading_parameters = 3
 
@@ -50,7 +50,7 @@ class BackfillMethod(TypedMethod[Any, Any]):
             )
 
     def source_in(self, attributes: Mapping[str, Attribute]) -> str:
-        """Return the stored name of the attribute that it visits, or raise `ConfigError`."""
+        """Return the stored name of the attribute that this backfill visits, or raise `ConfigError`."""
         mappings = {it.label: name for name, it in attributes.items() if _has_keyed_rows(it)}
         if self.over not in mappings:
             raise ConfigError(

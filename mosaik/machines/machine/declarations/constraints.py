@@ -57,7 +57,7 @@ def require_plain_default(default: Any, where: str) -> None:
 
 
 def _translated(part: Any, aliases: tuple[Any, ...]) -> Any:
-    """Return `part` itself if it has no constraint. `aliases` are those that enclose it."""
+    """Return a type with its Pydantic constraints as `msgspec.Meta`. `aliases` stops recursive aliases."""
     origin, arguments = get_origin(part), get_args(part)
     if is_json_alias(part) or origin is Literal or part in aliases:
         return part
@@ -125,7 +125,7 @@ def _checkable(cls: Any) -> tuple[str, ...]:
 
 
 def _require_checked_by_msgspec(of: Any, metadata: tuple[Any, ...]) -> None:
-    """Refuse a limit on a path, a URL or a secret. msgspec never sees those classes, and cannot object."""
+    """Refuse a `msgspec.Meta` limit on a path, URL or secret, which msgspec would silently ignore."""
     names = (*_BOUNDS, *_LENGTHS, "pattern", "tz")
     for meta in (each for each in metadata if isinstance(each, msgspec.Meta)):
         given = [name for name in names if getattr(meta, name) is not None]

@@ -30,11 +30,11 @@ class Defaults(NamedTuple):
     contradicted: Mapping[object, tuple[str, SchemaChange]] = MappingProxyType({})
 
     def refusals(self, flags: Container[str]) -> dict[object, SchemaChange]:
-        """Return the refusal of each contradicted default that has one of these flags."""
+        """Return the refusal for each default that this code's type forbids, if its usage flag is set."""
         return {key: refusal for key, (flag, refusal) in self.contradicted.items() if flag in flags}
 
     def without_unfit(self) -> "Defaults":
-        """Return the defaults for commands and queries. Only a migration may see a wider value."""
+        """Return only the defaults that this code's types allow. Only a migration may see the others."""
         return self._replace(
             attributes={name: it for name, it in self.attributes.items() if name not in self.unfit},
             fields={key: it for key, it in self.fields.items() if key not in self.unfit},

@@ -100,7 +100,7 @@ class Handler(NamedTuple):
 
 
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
-    """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
+    """Check the body of a new subclass, and register its methods. `reserved` has `Machine`'s own names."""
     annotations = inspect.get_annotations(cls)
     for name, value in vars(cls).items():
         where = f"{cls.__name__}.{name}"
@@ -203,9 +203,9 @@ class Definition:
             if (on_failure := task.options.on_failure) is not None:
                 self.failure_handlers[name] = _runner(task, task.arguments, on_failure)
         #: The calls that the log or the rows may hold.
-        self._recorded: Final = self.commands | self.task_handlers
+        self._logged: Final = self.commands | self.task_handlers
         self.command_type: Final = _union(
-            [*(it.call_type for it in self._recorded.values()), *_OWN_COMMANDS]
+            [*(it.call_type for it in self._logged.values()), *_OWN_COMMANDS]
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
@@ -269,7 +269,7 @@ class Definition:
         )
 
     def required_version(self, request: object) -> int:
-        handler = self._recorded.get(type(request)) or self.queries.get(type(request))
+        handler = self._logged.get(type(request)) or self.queries.get(type(request))
         if handler is None:
             return 1
         since: int = handler.method.since
@@ -286,11 +286,11 @@ class Definition:
 
     @cached_property
     def converting_calls(self) -> frozenset[type]:
-        """The classes of the commands and tasks whose handlers `may_convert`."""
-        return frozenset(cls for cls, each in self._recorded.items() if each.may_convert)
+        """The call classes of the commands and tasks with an enum that accepts unknown values."""
+        return frozenset(cls for cls, each in self._logged.items() if each.may_convert)
 
     def undeclared_name(self, call: bytes) -> str:
-        """Return the name of an encoded command if this code has none of that name, or else ""."""
+        """Return an encoded command's name if this code does not declare that command, and otherwise ""."""
         declared = {class_in(it).__struct_config__.tag for it in union_members(self.command_type)}
         with suppress(msgspec.MsgspecError, ValueError, RecursionError):
             if (name := name_in(call)) not in (NO_NAME, *declared):
@@ -306,7 +306,7 @@ class Definition:
         )
 
     def encode_returned(self, result: object) -> bytes:
-        """Encode what a task has returned, or raise `CodecError` if that is no command."""
+        """Encode the command that a task has returned, or raise `CodecError` if the value is no command."""
         kind = type(result).__name__
         if not issubclass(type(result), Command):
             raise CodecError(
@@ -330,7 +330,7 @@ class Definition:
             )
         try:
             # An inherited method builds the call of its own class, which a subclass may have extended.
-            is_own = type(command) in self._recorded
+            is_own = type(command) in self._logged
             codec = self.command_codec if is_own else Codec[Any](type(command))
             if is_too_deep(encoded := codec.encode_checked(command, admit)):
                 raise CodecError("it is nested too deeply")
@@ -346,7 +346,7 @@ class Definition:
         return encoded, decoded
 
     def encode_scheduled(self, command: object, version: int, verb: str) -> bytes:
-        """Do `encode_call`, and check that `version` can run the call."""
+        """Encode a timer's or backfill's call, and raise `ConfigError` unless `version` can run it."""
         encoded, decoded = self.encode_call(command, verb)
         if (
             type(decoded) in self.commands
@@ -361,22 +361,22 @@ class Definition:
         return encoded
 
     def trees(self, version: int, untagged: frozenset[str | int] = frozenset()) -> Trees:
-        """Return the calls of a version, without some tags."""
+        """Return the argument trees of the calls in a version, without the class tags in `untagged`."""
         return self.described(NEVER if version >= self._version else version, untagged).trees
 
     def commands_under(self, spec: MachineSpec) -> Calls:
-        """Return the commands with the tags that they have while a spec is in force."""
+        """Return this code's commands, without the class tags that the given machine spec lacks."""
         return self.command_calls.tagged_like(spec.version, recorded_trees(spec))
 
     def periods(self, spec: MachineSpec) -> dict[str, int | Cron | None]:
-        """Return the `TaskOptions.period` of each task in a spec, or None if this code lacks it."""
+        """Map each task in a machine spec to this code's period for it, or to None if the code lacks it."""
         calls = sorted(contents_of(spec).calls.calls)
         names = [each.removeprefix(TASK_PREFIX) for each in calls if each.startswith(TASK_PREFIX)]
         own = {name: task.options.period for name, task in self.tasks.items()}
         return {name: own.get(name) for name in names}
 
     def described(self, version: int, untagged: frozenset[str | int] = frozenset()) -> Described:
-        """Describe this code without what is marked as added after a version, and without some tags."""
+        """Return this code's schema at a version: without later `Since` parts and the `untagged` tags."""
         if (version, untagged) not in self._described:
             tables = (
                 (CallKind.COMMAND, self.commands),
@@ -395,17 +395,17 @@ class Definition:
 
     @property
     def description(self) -> Schema:
-        """All that this code stores or passes. The members agree on it."""
+        """The complete schema of this code, which members compare with each other."""
         return self.described(NEVER).schema
 
     def has_state_of(self, spec: MachineSpec) -> bool:
-        """Return True if a spec describes the attributes exactly as this code does."""
+        """Return True if a machine spec has exactly this code's attributes and stored classes."""
         schema = contents_of(spec).schema
         return schema is not None and schema.state == self.description.state
 
     @property
     def tags(self) -> Mapping[Any, str]:
-        """The tag in the `description` of each class that a row, a result or an event can name."""
+        """Maps each class that can occur in a row, result or event to its tag in the schema."""
         return self.described(NEVER).tags
 
     @property
@@ -419,7 +419,7 @@ class Definition:
         return self._version
 
     def line_listing(self, keyword: Literal["events", "rejections"], cls: type) -> str:
-        """Return the class statement that adds a class to those of a keyword."""
+        """Return the source line, for a message, that adds a class to `events=` or `rejections=`."""
         listed = [*(self.events if keyword == "events" else self.rejections), cls]
         names = ", ".join(map(spell_annotation, listed))
         return (
@@ -427,15 +427,18 @@ class Definition:
         )
 
     def drops(self, version: int) -> int:
-        """Return the highest `retired_of` that a version deletes. `Retired()` counts as the newest."""
+        """Return the newest retirement that takes effect at a version.
+
+        A `Retired()` without a number takes effect at this code's own version.
+        """
         return UNVERSIONED if version >= self._version else version
 
     def marked_schema(self, added_by: int, retired_by: int) -> Schema:
-        """Return what one version has added according to this code, without what another has retired."""
+        """Return the state's schema with the additions up to one version and retirements up to another."""
         return self.described(added_by).schema.state.without_retired(self.drops(retired_by))
 
     def row_schema(self, spec: MachineSpec) -> RowSchema:
-        """Return the schema that holds while a spec is in force."""
+        """Return a machine spec's schema, matched with this code's classes."""
         version, recorded = spec.version, contents_of(spec)
         if recorded.schema is None:
             in_force = self.described(version).schema.without_retired(version)
@@ -458,7 +461,7 @@ class Definition:
                     f"{self._name}.{name} retires something in version {version}, but the machine's "
                     f"version is {self._version}; declare the class with version={version}"
                 )
-        for each in (*self._recorded.values(), *self.queries.values()):
+        for each in (*self._logged.values(), *self.queries.values()):
             if each.arguments_version is None:
                 continue
             current = describe_schema(each.call_type, self._version)
@@ -570,7 +573,7 @@ def _union(types: list[Any]) -> Any:
 def _runner(
     method: Method, arguments: dict[str, Any], function: Callable[..., Any]
 ) -> Callable[[Any, Any], Any]:
-    """Return what passes a machine and the arguments of a method's call to `function`."""
+    """Return a function of (machine, call) that unpacks the call's arguments and runs `function`."""
     if isinstance(method, BackfillMethod):
         return method.refuse_as_command
     values_of = msgspec.structs.astuple

@@ -1,4 +1,4 @@
-"""The only step from the classes of a `Machine` to its `Schema`. It calls only factories with a mark."""
+"""Derive the `Schema` of a `Machine` from its classes. Only marked fields have their factories called."""
 
 # This module inspects arbitrary classes, whose members no type checker knows.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
@@ -102,7 +102,7 @@ class Signature(NamedTuple):
 
 
 class Described(NamedTuple):
-    """A schema, and the tag that it gives each class of this code. A generic model's variants share one."""
+    """A schema, with the tag of each Python class in it. The variants of a generic model share a tag."""
 
     schema: Schema
     tags: dict[Any, str]
@@ -116,7 +116,7 @@ def describe(
     events: Sequence[Any] = (),
     rejections: Sequence[Any] = (),
 ) -> Described:
-    """Describe a machine without what is marked as added after a version.
+    """Return a machine's schema at a version, leaving out the parts with a later `Since`.
 
     Of several classes with one name, the short tag goes to the stored one, or else to one in the log.
     So an edit of the calls changes no tag in the rows, and an edit of the queries none in the log.
@@ -214,7 +214,7 @@ class _Describer:
         )
 
     def classes(self) -> dict[str, Class]:
-        """Describe the classes that were named so far, and those within them."""
+        """Return the description of each class met so far, and of the classes in their fields, by tag."""
         described = self._described
         while pending := [cls for cls in self._tags if cls not in described]:
             described.update({cls: self.cls(cls) for cls in pending})
@@ -279,7 +279,7 @@ class _Describer:
         return union_of(self._alternatives(of, aliases))
 
     def _alternatives(self, of: Any, aliases: tuple[Any, ...]) -> Iterator[Alternative]:
-        """`aliases` are those that enclose this part. One that contains itself ends in `Any`."""
+        """Yield the schema's union members for an annotation. A recursive alias ends in `Any`."""
         origin, arguments = get_origin(of) or of, get_args(of)
         if isinstance(origin, TypeVar) and origin in (variables := _variables_of(self._owner)):
             yield Variable(variables.index(of))
@@ -396,7 +396,7 @@ def _retired(annotation: Any) -> int | bool:
 
 
 def _as_plain_dict(each: Alternative) -> Alternative:
-    """The `Options` of an attribute say which kind of dict it is."""
+    """Describe each kind of dict as plain `dict`, because the attribute's `Options` hold the kind."""
     if isinstance(each, Container) and each.name in DICT_KINDS:
         return Container("dict", each.arguments)
     return each

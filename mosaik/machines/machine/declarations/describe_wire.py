@@ -31,7 +31,7 @@ from mosaik.schema.wire import Form, Nested, Retirement, ShortSlot, Slot, short_
 
 
 class WireDescriber:
-    """Describes the calls of one version, and collects the `forms` of their classes by `tag_of`."""
+    """Describes how the calls of one version are encoded, and collects the `Form` of each class."""
 
     def __init__(self, version: int, tag_of: Callable[[Any], str]) -> None:
         self._version = version
@@ -115,7 +115,7 @@ class WireDescriber:
         return {key: short_slot(slot) for key, slot in slots.items()}
 
     def _described_fields(self, part: Record) -> Iterator[tuple[str, tuple[str, Slot]]]:
-        """Yield the key of each field that the version has, with its name in the code and its slot."""
+        """Yield (encoded key, (name in the code, slot)) for each field that exists at this version."""
         added = added_fields(part)
         config = getattr(class_of(part), "__struct_config__", None)
         keyed = {stored_key(part, it): (at, it) for at, it in enumerate(part.fields)}

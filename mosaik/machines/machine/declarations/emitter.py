@@ -1,4 +1,4 @@
-"""The events of a `Machine`, and their chunks in its snapshots.
+"""Save and restore the event history of a `Machine` as chunks of its snapshot.
 
 Their chunks precede those of the rows, and start with `_PREFIX`.
 A machine that has emitted nothing writes none.

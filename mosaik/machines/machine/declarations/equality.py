@@ -47,7 +47,7 @@ def _owner_of_eq(cls: Any) -> Any:
 
 
 def compares_as(name: str, member: Enum) -> str:
-    """Return the `Member.compares_as` of a member, under one of its names, whose value is not saved."""
+    """Return what an enum member equals as a key, when its value is not saved; see `Member`."""
     if isinstance(member, tuple | UUID):
         with suppress(TypeError):
             return f"the bytes {sort_key_of(member).hex()}"

@@ -1,4 +1,4 @@
-"""Which values a `Machine` may keep outside its rows without the mark `Local`.
+"""Refuse mutable values on a `Machine` outside its declared state, unless they are marked `Local`.
 
 Only the leader runs commands, so what they change outside the rows is lost with the leader. A value is
 therefore accepted only if all its parts are of kinds that are known to be immutable. A hash proves nothing:
@@ -76,7 +76,7 @@ def require_immutable(where: str, value: object, machine: object = None) -> None
 
 
 def require_immutable_member(where: str, member: Any) -> None:
-    """Do `require_immutable` for a member of a class, unless it is a method or another descriptor."""
+    """Refuse a mutable class attribute. Methods and other descriptors are exempt."""
     if isinstance(member, staticmethod):
         member = attrgetter("__func__")(member)
     if issubclass(member.__class__, MethodType | partial) or not hasattr(
@@ -110,7 +110,7 @@ def attributes_of(value: object) -> dict[str, Any]:
 
 
 def _parts(value: Any) -> Iterable[object] | None:
-    """Return the parts of a value that cannot change itself, and None for any other value."""
+    """Return the parts of a shallowly immutable value, or None if the value itself may be mutable."""
     cls: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
     if cls is object or _is_known(cls):
         return ()
@@ -136,7 +136,7 @@ def _is_known(cls: type) -> bool:
 
 
 def _is_frozen_record(cls: Any) -> bool:
-    """Unlike `is_frozen`, it does not matter how the instances are compared."""
+    """Return True if a class is declared frozen. Unlike `is_frozen`, this ignores how it compares."""
     if is_model(cls):
         return bool(cls.model_config.get("frozen"))
     if options := getattr(cls, "__struct_config__", getattr(cls, "__dataclass_params__", None)):
@@ -154,7 +154,7 @@ def _fields(record: object) -> Iterable[object]:
 
 
 def _captured(function: Any) -> Iterable[object] | None:
-    """Do `_parts` for a callable."""
+    """Return the values that a callable captures, or None if the callable itself may be mutable."""
     cls: Any = type(function)  # pyright: ignore[reportUnknownVariableType]
     if cls is FunctionType:
         return _closure(function) if "<" in function.__qualname__ else ()
@@ -175,7 +175,7 @@ def _captured(function: Any) -> Iterable[object] | None:
 
 
 def _closure(function: FunctionType) -> Iterable[object] | None:
-    """Do `_parts` for a lambda or a nested function."""
+    """Return the defaults and captured values of a nested function, or None if it assigns a nonlocal."""
     code = function.__code__
     for instruction in dis.get_instructions(code):
         if instruction.opname == "STORE_DEREF" and instruction.argval in code.co_freevars:

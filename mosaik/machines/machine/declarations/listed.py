@@ -1,4 +1,4 @@
-"""The `events=` and `rejections=` of a machine's class statement."""
+"""Read and check the `events=` and `rejections=` keywords in the class statement of a `Machine`."""
 
 import re
 from typing import Any, NamedTuple, TypeVar, cast, get_origin

@@ -45,7 +45,7 @@ def has_local_mark(of: Any) -> bool:
 
 
 class LocalValues:
-    """The local attributes in the result of `__getstate__`. Copies share them, and a pickle has none."""
+    """Wraps a machine's `Local` attributes so that copies share them and pickling drops them."""
 
     def __init__(self, values: dict[str, Any]) -> None:
         self.values: Final = values

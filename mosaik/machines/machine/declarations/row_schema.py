@@ -1,4 +1,4 @@
-"""`RowSchema`: the schema that is in force, beside that of this code.
+"""`RowSchema`: the schema in force for the rows, side by side with the schema of this node's code.
 
 Theory of operation
 -------------------
@@ -26,7 +26,7 @@ from mosaik.schema.renames import find_renames, renamed_history, renamed_keys, r
 
 
 class StoredField(NamedTuple):
-    """A field or a private attribute that this code has in a class of the schema in force."""
+    """A field or private attribute in this code, of a class that the schema in force stores."""
 
     cls: Any
     tag: str
@@ -35,12 +35,12 @@ class StoredField(NamedTuple):
 
     @property
     def key(self) -> tuple[Any, str]:
-        """Its key in `Defaults`."""
+        """The field's key in `Defaults.fields`."""
         return self.cls, self.field.name
 
 
 class RowSchema(NamedTuple):
-    """The contents of a spec, in which each class has the tag that this code gives it.
+    """The schema in force and this code's schema, both with the class tags that this code uses.
 
     Attributes:
         stored: What the rows may hold.
@@ -60,7 +60,7 @@ class RowSchema(NamedTuple):
     in_force: Schema
 
     def fields(self) -> Iterator[StoredField]:
-        """Yield the fields of this code that a row may have or lack."""
+        """Yield this code's fields and private attributes of every record class that the rows may hold."""
         for cls, tag in self.tags.items():
             if tag in self.stored.classes and self.code.classes[tag].kind is ClassKind.RECORD:
                 known = {*self.stored.classes[tag].fields, *self.stored.classes[tag].private}
@@ -68,7 +68,7 @@ class RowSchema(NamedTuple):
                     yield StoredField(cls, tag, field, field.stored_name in known)
 
     def with_marks(self, version: int, stored: Schema) -> "RowSchema":
-        """Return the schema for a step of a migration, which may store what this code has by then."""
+        """Return a copy for one step of a migration, in which the rows may hold the schema `stored`."""
         return self._replace(version=version, stored=stored, recorded_tags={})
 
 
@@ -79,7 +79,7 @@ def bind(
     code: Schema,
     tags: Mapping[Any, str],
 ) -> RowSchema:
-    """Return the contents of a spec, which puts a description `in_force`, in the terms of this code."""
+    """Build a `RowSchema`: detect the classes that this code has renamed, and apply their new tags."""
     renames = find_renames(in_force, code, recorded.history)
     in_force, code = renamed_schema(in_force, renames), code.state
     return RowSchema(

@@ -1,4 +1,4 @@
-"""Whether a command, query or hook is running, for code that has only the class of a machine.
+"""Find out whether the calling thread is running a command, query or hook of any `Machine`.
 
 The answer comes from asking every instance, so that a command need not announce itself.
 """
@@ -10,7 +10,7 @@ _runners: Final = WeakValueDictionary[int, Any]()
 
 
 def track(runner: object) -> None:
-    """Include the transactions of a `Runner` in `is_running`."""
+    """Register a `Runner`, so that `is_running` and `active_runner` see its transactions."""
     _runners[id(runner)] = runner
 
 

@@ -157,7 +157,7 @@ def timers_in(rows: Rows) -> Iterator[Timer]:
 
 
 def timers_and_sequels(rows: Rows) -> Iterator[Timer]:
-    """Yield the timers, and those that the backfills will set when they end."""
+    """Yield the timers, and a pseudo-timer for the ``then`` command of each unfinished backfill."""
     yield from timers_in(rows)
     yield from (Timer(0, key, sweep.then) for key, sweep in sweeps_in(rows) if sweep.then)
 
@@ -213,7 +213,7 @@ def retry_changes(
 
 
 def operator_changes(rows: Rows, command: CancelTimer | RetryTimer, now_ms: int) -> list[Change]:
-    """Return the changes of an operator's command. There are none if it finds no timer for it."""
+    """Return the row changes that cancel or retry a timer for an operator, or [] if none applies."""
     staged, key = TimerChanges(rows), command.key
     timer, sweep = find_timer(rows, key), find_sweep(rows, key)
     if isinstance(command, CancelTimer):
@@ -225,7 +225,7 @@ def operator_changes(rows: Rows, command: CancelTimer | RetryTimer, now_ms: int)
 
 
 def measure_timers(rows: Rows) -> list[tuple[str, int, int]]:
-    """Return the name, the use and the value of the limits for timers and for backfills."""
+    """Return (name, current use, limit) for the bytes of timers and for the number of backfills."""
     return [
         ("timer_bytes", rows.value(_TIMER_BYTES, 0), MAX_SCHEDULED_BYTES),
         ("backfills", count_sweeps(rows), _MAX_BACKFILLS),
@@ -274,7 +274,7 @@ class TimerChanges:
         self.stage(key, timer, sweep)
 
     def cancel(self, key: str) -> None:
-        """Remove a timer or a backfill of the application, if there is one. mosaik's own sweeps must end."""
+        """Stage the removal of an application's timer or backfill. mosaik's own sweeps are not cancelled."""
         if self._timer(key) is None:
             return
         if (sweep := self.sweep(key)) is None or sweep.kind is SweepKind.BACKFILL:
@@ -304,7 +304,7 @@ class TimerChanges:
         return next(((timer, sweep) for timer, sweep in pairs if timer), None)
 
     def reversal(self, key: str) -> Callable[[], None]:
-        """Return a function that takes back whatever is staged for a key from now on."""
+        """Return a function that resets what is staged for a key to its present state."""
         was_staged, timer, sweep = key in self._staged, self._timer(key), self._sweeps.get(key)
 
         def reverse() -> None:

@@ -115,7 +115,7 @@ class Attribute:
 
     @property
     def has_unsortable_keys(self) -> bool:
-        """Whether it may be a dict or set that is one row because of the type of its keys."""
+        """Whether the type allows a dict or set whose keys have no sort key, and which is thus one row."""
         members = map(bare_type, union_members(bare_type(self.of)))
         classes = ((class_in(it), it) for it in members if get_args(it))
         return any(
@@ -131,7 +131,7 @@ class Attribute:
 
 
 def _class_with_rows(of: Any) -> Any:
-    """Return the base class of the containers that a type gives a row per element, or None."""
+    """Return the container class (dict, set, deque or `Table`) if a type has a row per element, or None."""
     cls, arguments = class_in(of), get_args(bare_type(of))
     if cls in (Table, deque):
         return cls
@@ -143,7 +143,7 @@ def _class_with_rows(of: Any) -> Any:
 
 
 def _key_type(of: Any) -> KeyType | None:
-    """Return the type of the keys of the tables that an attribute's type allows, if it has one."""
+    """Return the `KeyType` of a `Table` attribute, or None if its type declares no sortable key."""
     tables = [it for it in map(bare_type, union_members(bare_type(of))) if class_in(it) is Table]
     keys = [(get_args(each) or (Any,))[0] for each in tables]
     return KeyType(keys) if keys and all(has_sort_keys(it, in_table=True) for it in keys) else None
@@ -175,7 +175,7 @@ class DeclaredState:
             raise ConfigError(f"the default of {error}") from error
 
     def _named_factories(self, in_force: Container[str]) -> dict[str, Any]:
-        """Rows name a function after the first attribute that has it, which every member must have."""
+        """Name each `defaultdict` factory after an attribute that uses it, preferring those in force."""
         names = sorted(self.factories, key=lambda it: (it not in in_force, self._is_retired(it)))
         return {f".{name}": self.factories[name] for name in names}
 
@@ -191,7 +191,7 @@ class DeclaredState:
     def classes_for(
         self, schema: RowSchema | None, defaults: Defaults = OF_CODE, drops: int = 1
     ) -> Classes:
-        """Return the classes that write rows of a schema, without the fields retired by `drops`."""
+        """Return the `Classes` that encode rows under a schema, omitting fields retired up to `drops`."""
         factories = self._named_factories(schema.stored.attributes if schema else ())
         classes = Classes((), factories, omits_since=False)
         classes.declared = dict(self.classes.declared)  # That saves a walk through all types.
@@ -208,7 +208,7 @@ class DeclaredState:
 
 
 def _function_of(default: Any) -> Any:
-    """Return the factory for the rows that name an attribute's function.
+    """Return the factory function to use for stored rows that refer to this attribute's factory.
 
     A class or None would be written back under its own name, and would then outlive a rollback.
     """

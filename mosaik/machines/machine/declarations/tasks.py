@@ -52,7 +52,7 @@ _MAX_NAME: Final = 100
 
 
 class TaskOptions(NamedTuple):
-    """The arguments of `task`. They are not recorded, so those of the leader's code apply."""
+    """The arguments of the `task` decorator. The log does not record them, so the leader's code decides."""
 
     attempts: int | None
     timeout: float
@@ -73,7 +73,7 @@ class TaskOptions(NamedTuple):
 
 
 class TaskMethod(Method):
-    """The function of a task. Its first parameter is the run, where a command has the machine."""
+    """A task's function. Its first parameter is the `TaskRun`, where a command has `self`."""
 
     def __init__(self, function: Any, name: str | None, options: TaskOptions) -> None:
         _require_task_function(function, is_periodic=bool(options.period))
@@ -93,7 +93,7 @@ class TaskMethod(Method):
         return hasattr(self, "call")
 
     def declare_for(self, machine: type) -> None:
-        """Create the struct of its calls. That waits for a machine, whose types may follow the function."""
+        """Create the struct for this task's calls, once a machine lists it and its types can be resolved."""
         if not self.is_listed:
             self.owner = scope_of_function(inspect.unwrap(self.function), machine)
             parameters = self._declare_arguments(f"task {self.task_name}")
@@ -260,7 +260,7 @@ def methods_of(tasks: Any, where: str) -> dict[str, TaskMethod]:
 
 
 def warn_of_unlisted_tasks(machine: type) -> None:
-    """Log each periodic task in a machine's module that no machine lists. Others fail in `enqueue`."""
+    """Warn of each periodic task in a machine's module that no machine lists, and that would never run."""
     for each in [*getattr(sys.modules.get(machine.__module__), "__dict__", {}).values()]:
         # `isinstance` would evaluate a lazy proxy, such as Django's settings.
         if (

@@ -1,1 +1,1 @@
-"""Running the code of a `Machine`: from rows, a command and its context to effects."""
+"""Run the commands, queries and hooks of a `Machine` on its rows, and compute their effects."""

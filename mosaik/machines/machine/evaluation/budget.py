@@ -67,7 +67,7 @@ class Budget:
         self.is_exhausted = False
 
     def used(self, since: float = -inf) -> float:
-        """Return the part of the limit that is spent, but at most the time ``since`` a ``perf_counter``."""
+        """Return the fraction of the limit that is spent, counting at most the time after ``since``."""
         if self._seconds == inf:
             return 0.0
         spent = self._seconds - (self._end - _spent_seconds())

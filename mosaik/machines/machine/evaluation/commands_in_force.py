@@ -35,7 +35,7 @@ from mosaik.state_machine.protocol.calls import text_of
 
 
 class CommandsInForce:
-    """Decodes and checks commands against one `MachineSpec`. A spec without a schema allows all."""
+    """Decodes commands and checks them against the schema in force. Without a schema, all are allowed."""
 
     def __init__(self, definition: Definition, spec: MachineSpec) -> None:
         self._definition = definition
@@ -60,7 +60,7 @@ class CommandsInForce:
             self._prepare_removals(recorded.commands)
 
     def _added_beside_extra(self, adapter: Adapter) -> set[Part]:
-        """Return the fields that older callers and timers may pass as extra fields."""
+        """Return the added fields of models that allow extras. Older calls may hold them as extra fields."""
         records = self._calls.tree(self._version).records
         models = (each for each in records if each.is_model and EXTRA_KEY in each.fields)
         return {part for each in models for part in each.fields.values() if part in adapter.implied}
@@ -82,7 +82,10 @@ class CommandsInForce:
         return Editor(calls.machine, calls.kind, calls.tree(self._version), edits)
 
     def _other_defaults(self, implied: dict[Part, bytes]) -> dict[Part, bytes]:
-        """Leave out the defaults that decoding supplies, so that they cost nothing. Arrays have no gaps."""
+        """Return the recorded defaults that must be filled into a call, because decoding would not.
+
+        A default that equals this code's needs no filling, except in an array, which has no gaps.
+        """
         own = call_defaults(self._calls.union, self._version, {part.path for part in implied})
         return {
             part: value
@@ -92,7 +95,7 @@ class CommandsInForce:
 
     @cached_property
     def _from_models(self) -> Editor:
-        """For a sender that has a Pydantic model where this code has another class."""
+        """An editor that strips Pydantic's list of unset fields where this code's class is no model."""
         records = self._calls.tree(self._version).records
         return self._editor(Edits(plain={each for each in records if not each.is_model}))
 
@@ -143,7 +146,7 @@ class CommandsInForce:
     def admit(
         self, call: bytes, checked: CheckedCall | None = None, *, has_caller: bool = True
     ) -> Any:
-        """Do `read`, but raise `AdditionNotInForce` if the spec or this code lacks a part of it.
+        """Decode a command. Raise `AdditionNotInForce` if it uses what the schema or this code lacks.
 
         See `require_not_retired` for ``has_caller``.
         """
@@ -179,7 +182,7 @@ class CommandsInForce:
             raise error from None
 
     def defer(self, call: bytes, use: str) -> bytes:
-        """Return a call as a timer or task holds it: with the parts of the spec, and no others."""
+        """Rewrite a call for storage in a timer or task, so that it has only the parts in force."""
         # The command that does this has a bug, which the end of a rollout does not cure.
         self._require_defaults(call, use, has_caller=False)
         return call if self._adapter is None else self._adapter.with_retired(self.limit(call, use))
@@ -191,7 +194,7 @@ class CommandsInForce:
             raise _refusal(f"{use} {lacking}", has_caller=has_caller) from None
 
     def without_tags(self, call: bytes) -> bytes:
-        """Return a call without the tags that the spec lacks."""
+        """Return a call without the class tags that the schema in force lacks."""
         return call if self._adapter is None else self._adapter.without_tags(call)
 
     def limit(self, call: bytes, use: str) -> bytes:
@@ -202,7 +205,7 @@ class CommandsInForce:
             raise AdditionNotInForce.of(f"{use} {lacking}") from None
 
     def with_earliest_keys(self, payloads: list[bytes], seconds: float = inf) -> list[bytes]:
-        """Give the keyed payloads the fingerprints that they had before any addition.
+        """Recompute the fingerprints of idempotency keys as they were before any argument was added.
 
         That may decode them, so it leaves out those that remain after ``seconds``.
         """
@@ -249,6 +252,6 @@ def _edited(call: bytes, *editors: Editor | None) -> bytes:
 
 
 def _is_other_schema(error: BaseException | None) -> bool:
-    """Return False if the application's own validator has refused a value."""
+    """Return True if decoding failed on a schema mismatch, and not in an application's validator."""
     is_mismatch = isinstance(error, msgspec.ValidationError) and error.__cause__ is None
     return is_mismatch or isinstance(error, UnknownField | Lacking)

@@ -1,4 +1,4 @@
-"""Find the pending defaults that the types of this code do not allow; see `pending_defaults`."""
+"""Find the recorded defaults, not yet in force, that this code's types forbid; see `pending_defaults`."""
 
 from collections.abc import Container
 from typing import Any
@@ -33,7 +33,7 @@ def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[An
 def contradicted_defaults(
     definition: Definition, spec: MachineSpec, flags: Container[str]
 ) -> list[SchemaChange]:
-    """Refuse each type that does not allow a pending default with one of these flags."""
+    """Return a refusal for each pending default that this code forbids, and whose usage flag is set."""
     defaults = read_defaults(definition.state, definition.row_schema(spec))
     arguments = contradicted_arguments(definition, spec) if ARGUMENTS_FLAG in flags else {}
     return [*defaults.refusals(flags).values(), *arguments.values()]

@@ -1,4 +1,4 @@
-"""`Converter`: gives stored values the types of a schema, where `mosaik.schema.conversions` allows that.
+"""`Converter`: converts stored values to a changed type, such as `str` to `StrEnum` or dict to `Table`.
 
 Theory of operation
 -------------------
@@ -112,22 +112,22 @@ class Converter:
         return PUT, name, rest[0], key, self.row_value(name, rest[2], access)
 
     def _argument(self, name: str, at: int) -> Type:
-        """Return the type of an attribute's keys for 0, and of its values for -1."""
+        """Return the type of an attribute's keys if `at` is 0, or of its values if it is -1."""
         return _merged(_containers(self._schema.attributes[name].type, None), at)
 
     def _cell(self, name: str, cell: Cell, of: Type, access: Access) -> Cell:
-        """Return the very same cell if its value needs no conversion."""
+        """Convert a cell to the type `of`. Return the same object if nothing needs conversion."""
         walk = _Walk(self._schema, self._tags, self._classes, self.text_enums)
         converted = walk.convert(access.decode(cell, name, shared=False), of)
         return access.encode(converted, name) if walk.has_converted else cell
 
     def value(self, value: Any, of: Type) -> Any:
-        """Convert a value, which may modify it."""
+        """Convert a value to the type `of`. The value may be modified in place."""
         return _Walk(self._schema, self._tags, self._classes, self.text_enums).convert(value, of)
 
 
 class PendingConversion:
-    """The conversions of code whose types are not recorded yet.
+    """Converts between the stored types and this code's, while the code's schema is not yet in force.
 
     Attributes:
         names: The attributes that they concern.
@@ -157,7 +157,7 @@ class PendingConversion:
         return defaults._replace(attributes=attributes)
 
     def connect(self, elements: ConvertedElements, name: str) -> None:
-        """Make the rows of an attribute convert what is read from them."""
+        """Make an attribute's `Elements` convert each key and value to this code's types when read."""
         access, is_indexed = elements.access, elements.rows.is_indexed
         elements.convert_key = partial(
             self.to_code.row_key, name, access=access, is_indexed=is_indexed
@@ -165,7 +165,7 @@ class PendingConversion:
         elements.convert_value = partial(self.to_code.row_value, name, access=access)
 
     def as_stored(self, changes: list[Change], access: Access) -> Iterator[Change]:
-        """Yield a command's changes with the recorded types, unless its code would then read other values."""
+        """Yield a command's changes in the stored types, except those that would not convert back."""
         heads = access.rows.heads
         kinds = {name: heads[name][0] for name in self.names & heads.keys()}
         for change in changes:
@@ -280,7 +280,7 @@ def _allows_text(of: Type, text: str) -> bool:
 
 
 def _containers(of: Type, kind: str | None, length: int | None = None) -> list[Container]:
-    """Return the containers in a union that allow a stored class, or all for None. `Any` is one too."""
+    """Return the members of a union that can hold a container of this kind, or all for None."""
     found = [Container("", (_ANYTHING,))] if ANY in of else []
     for each in of:
         if not isinstance(each, Container) or kind not in (None, *CONTAINERS[each.name]):

@@ -18,7 +18,7 @@ from mosaik.machines.machine.sweeps.store import Sweep
 
 @dataclass(slots=True)
 class Draft:
-    """A private copy of the rows, and the revision of the newest event.
+    """The leader's private copy of the rows, with the revision of the newest event.
 
     `follows_commands` tells the hooks that a command has led to these rows. `row_check` has checked an
     earlier fork for the spec that they precede.

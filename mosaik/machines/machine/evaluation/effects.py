@@ -1,4 +1,4 @@
-"""What a command of a `Machine` did, in the form in which the log holds it."""
+"""`CommandEffects`: the outcome, row changes and events of a command, as its log entry holds them."""
 
 from enum import IntEnum
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""`SchemaGuard`: keeps calls within what both this code and the schema in force allow; see `RowSchema`."""
+"""`SchemaGuard`: fails a call that reads or stores a value which this code or the schema in force lacks."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -19,7 +19,7 @@ from mosaik.schema.model import Field
 
 
 class SchemaGuard:
-    """Only code that differs from the schema in force has one, so other calls pay nothing."""
+    """Checks the reads and writes of calls. It exists only while this code differs from the log's schema."""
 
     def __init__(self, state: DeclaredState, schema: RowSchema) -> None:
         self._attributes: Final = state.attributes
@@ -29,7 +29,7 @@ class SchemaGuard:
         self._removed: Final = Difference(schema.stored, schema.code, former)
 
     def reader(self, name: str, head: Head, access: Access) -> Callable[[Row | None], None] | None:
-        """Return a check of an attribute's head or rows, unless this code allows all that they hold."""
+        """Return a function that checks what is read from an attribute, or None if no check is needed."""
         if name not in self._attributes or not self._removed.concerns(name, access.rows):
             return None
         return partial(self._require_readable, name, head, access)
@@ -62,7 +62,7 @@ class SchemaGuard:
             raise AdditionNotInForce.of(f"it stores {misfit.text}")
 
     def _require_declared(self, name: str, head: Head, row: Row | None, access: Access) -> None:
-        """Python does not enforce annotations, but this code could not read such a value again."""
+        """Refuse to store a value that violates this code's annotations, since it could not be read back."""
         if name in self._attributes and (
             misfit := self._removed.find(name, head, row, access.header)
         ):
@@ -100,7 +100,7 @@ class SchemaGuard:
 def require_not_omitted(
     omitted: Mapping[Any, Mapping[str, Any]], cls: Any, field: RecordField, value: Any
 ) -> None:
-    """Refuse a stored attribute that saving would leave out, as the default of a pending field."""
+    """Refuse a stored value that equals a pending field's default, since saving would then omit it."""
     defaults = omitted.get(cls, {})
     if (
         field.retired == NEVER
@@ -111,7 +111,7 @@ def require_not_omitted(
 
 
 def unreadable(where: str, what: str) -> CodecError:
-    """Return the error for a stored value that is wider than this code's type. Its cause says just that."""
+    """Return the error for a stored value that this code's type does not allow."""
     error = CodecError(
         f"{where} holds {what}, which this code does not allow. Declare that again, until a command or "
         "migrate() has replaced such values"

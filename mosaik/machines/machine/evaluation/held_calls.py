@@ -1,4 +1,4 @@
-"""Check that the calls which timers and tasks hold fit a schema, before the leader records it."""
+"""Check that the calls stored in timers and tasks fit a new schema, before that comes into force."""
 
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
@@ -18,7 +18,7 @@ from mosaik.schema.spec import call_defaults_of
 
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
-    """Return a timer that holds one of these commands."""
+    """Return a timer whose command has one of these names, or None."""
     timers = timers_and_sequels(rows) if names else ()
     return next((timer for timer in timers if name_in(timer.command) in names), None)
 
@@ -30,7 +30,7 @@ def require_held_calls_fit(
     new: MachineSpec,
     check: Callable[[], None],
 ) -> None:
-    """Raise `RowDoesNotFit`, naming the holder, if a timer or a task needs what ``new`` removes.
+    """Raise `RowDoesNotFit` if a timer or task has a call that the machine spec ``new`` would refuse.
 
     ``old`` is the spec in force. ``check`` is called for each call, and may raise to end the search.
     """
@@ -43,7 +43,7 @@ def require_held_calls_fit(
 
 
 def judge_held_calls(machine: str, old: MachineSpec, new: MachineSpec, rows: Rows) -> Iterator[str]:
-    """For each call that a timer or task holds, yield why ``new`` refuses its arguments, or ""."""
+    """For each call stored in a timer or task, yield why ``new`` refuses its arguments, or ""."""
     removals = _Removals(machine, old, new)
     for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
         try:
@@ -76,7 +76,7 @@ def _require_commands_of_timers(definition: Definition, rows: Rows, version: int
 def _require_kept_commands(
     definition: Definition, rows: Rows, old: MachineSpec, version: int, check: Callable[[], None]
 ) -> None:
-    """Refuse the end of a command that a task has returned. One that ``old`` lacks awaits a rollout."""
+    """Refuse to remove a command that a task has returned and that is still waiting to be applied."""
     methods = (each.method for each in definition.commands.values())
     unaffected = {each.name for each in methods if not old.version < each.retired <= version}
     ending = recorded_calls(old).calls.keys() - unaffected
@@ -90,7 +90,7 @@ def _require_kept_commands(
 
 
 def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
-    """Yield the kind and the name of each holder, with its call. A failed task may yet be retried."""
+    """Yield ("timer" or "task", its key or id, its encoded call). Failed tasks count: they may be retried."""
     for timer in timers_and_sequels(rows):
         yield "timer", timer.key, timer.command
     tasks = TaskStore(rows)
@@ -102,7 +102,7 @@ def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
 
 
 class _Removals:
-    """What one spec refuses of the calls that the spec before it allows."""
+    """Checks calls against the arguments and values that a new machine spec retires or narrows."""
 
     def __init__(self, machine: str, old: MachineSpec, new: MachineSpec) -> None:
         before, after = recorded_calls(old), recorded_calls(new)

@@ -23,7 +23,7 @@ from mosaik.state_machine.values.read_only import read_only_copy
 
 
 class Outside:
-    """Gives outside code read-only copies of the state, and refuses its writes. Create it on the loop.
+    """Gives code outside commands read-only copies of the state. Create it on the event loop.
 
     Attributes:
         running: The access of the command or hook that is in progress on any thread.
@@ -37,7 +37,7 @@ class Outside:
         return None if get_ident() == self._loop_thread else self.running
 
     def refusal(self, error: ConfigError) -> ConfigError:
-        """Return the error, and fail the run that may have handed its work to this thread."""
+        """Return the error, and fail the running command or hook, which may have started this thread."""
         if (access := self._run_at_risk()) is not None:
             access.failure = written_by_thread(f"was refused ({error})")
         return error

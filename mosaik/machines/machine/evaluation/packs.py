@@ -72,7 +72,7 @@ class PackRun:
         self._size = _FRAMING
 
     def run(self, calls: Iterable[bytes], room: int, election_timeout: float) -> Evaluated:
-        """Run as many of the first calls as succeed, and whose effects fit in `room` bytes."""
+        """Run calls in order until one does not succeed or the effects would exceed `room` bytes."""
         remaining = self._within_limits(read_ahead(self._admitted(calls)), election_timeout)
         draft, total = self._draft, self._total
         while (last := self._run_transaction(remaining, room)) is not None:
@@ -81,7 +81,7 @@ class PackRun:
         return Evaluated(total, encode_effects(total), None)
 
     def _admitted(self, calls: Iterable[bytes]) -> Iterator[_Admitted]:
-        """Decode the calls before the first that is refused. That does not depend on the rows."""
+        """Yield the decoded calls up to the first that is refused. Admission does not read the rows."""
         for call in calls:
             variables = self._isolation.run(copy_context)
             try:
@@ -93,7 +93,7 @@ class PackRun:
             yield command, variables
 
     def _run_transaction(self, calls: Iterator[_Admitted], room: int) -> CommandEffects | None:
-        """Return the effects of its last call, which are still to be applied, or None if the pack ends."""
+        """Run calls in one transaction. Return the last one's unapplied effects, or None if the pack ends."""
         with self._runner.packing(self._draft, self._context, self._budget) as transaction:
             for command, variables in calls:
                 effects = variables.run(self._run_call, transaction, command, room)
@@ -108,7 +108,7 @@ class PackRun:
         return None
 
     def _run_call(self, transaction: Transaction, command: Any, room: int) -> CommandEffects | None:
-        """Count the size of a call's effects, and return them if it has succeeded."""
+        """Run one call and add up its size. Return its effects, or None if it did not succeed."""
         started = time.perf_counter()
         try:
             effects = self._runner.run_packed(transaction, command)

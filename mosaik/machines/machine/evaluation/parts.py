@@ -16,7 +16,7 @@ _MAX_ROW_BYTES: Final = 12 << 20
 
 
 def split_effects(effects: CommandEffects, budget: Budget) -> list[bytes]:
-    """Empty the effects into at least one part. Each part is encoded `CommandEffects` again."""
+    """Move the effects into one or more encoded `CommandEffects`, each small enough for a log entry."""
     done = CommandStatus.SUCCEEDED
     parts = [
         encode_effects(CommandEffects(done, None, it)) for it in _batches(effects.changes, budget)

@@ -1,4 +1,4 @@
-"""Remembers on which defaults the rows may depend, although their attribute or field is not in force.
+"""Track the *pending* defaults that rows rely on: those of attributes and fields not yet in force.
 
 Theory of operation
 -------------------
@@ -29,22 +29,22 @@ ARGUMENTS_FLAG: Final = _PREFIX + "arguments"
 
 
 def attribute_flag(name: str) -> str:
-    """Return the name of the flag for an attribute's default."""
+    """Return the row name of the usage flag for an attribute's pending default."""
     return f"{_PREFIX}attribute {name}"
 
 
 def field_flag(name: str) -> str:
-    """Return the name of the flag for the defaults of the fields with a stored name."""
+    """Return the row name of the usage flag for the pending defaults of all fields with this name."""
     return f"{_PREFIX}field {name}"
 
 
 def usage_flags_in(rows: Rows) -> frozenset[str]:
-    """Return the flags that are set."""
+    """Return the names of the usage flags that are set in the rows."""
     return frozenset(name for name in rows.heads if name.startswith(_PREFIX))
 
 
 def usage_flags_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
-    """Return the flags that a command sets if it uses an attribute."""
+    """Map each attribute to the usage flags that a command sets when it uses the attribute."""
     pending = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
     flags: dict[str, set[str]] = {}
     for name, attribute in schema.code.attributes.items():
@@ -61,7 +61,7 @@ def usage_flags_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
 
 
 def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
-    """Return the defaults that are in force or have a flag. The next spec carries no other over."""
+    """Return the defaults without the pending ones whose usage flag is not set."""
     unused = {
         each.key
         for each in schema.fields()
@@ -77,14 +77,14 @@ def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
 
 
 def set_usage_flags(rows: Rows, flags: Iterable[str]) -> list[Change]:
-    """Return the changes that set those flags which the rows lack."""
+    """Return the row changes that set those of these usage flags which are not set yet."""
     return [(DEFINE, flag, VALUE, None) for flag in sorted({*flags} - rows.heads.keys())]
 
 
 def clear_usage_flags(
     rows: Rows, schema: RowSchema, *, has_pending_arguments: bool
 ) -> list[Change]:
-    """Return the changes that remove each flag whose default is in force, or gone, under a schema."""
+    """Return the row changes that clear the usage flag of each default that is no longer pending."""
     defaults, stored = schema.defaults, schema.stored
     needed = set(map(attribute_flag, defaults.attributes.keys() - stored.attributes.keys()))
     for tag, fields in defaults.fields.items():

@@ -1,4 +1,4 @@
-"""`Preparation`: all that the leader does to the rows so that a spec can come into force.
+"""`Preparation`: runs `migrate` and adapts the rows, so that a new version or schema can take effect.
 
 Theory of operation
 -------------------
@@ -61,7 +61,7 @@ ORIGIN: Final = "@origin"
 
 
 class InForce(NamedTuple):
-    """The spec in force, and what the runner has derived from it. The `workspace` is that of commands."""
+    """The machine spec in force, with the schema, defaults and codecs that the runner derived from it."""
 
     spec: MachineSpec
     schema: RowSchema
@@ -71,7 +71,10 @@ class InForce(NamedTuple):
 
 
 class Hooks(NamedTuple):
-    """The machine whose hooks run. `in_transaction` leads its attributes to the draft, in a version."""
+    """What is needed to call a machine's `migrate` and `on_new_cluster`.
+
+    `in_transaction` opens a transaction on the draft, through which the machine's attributes are then read.
+    """
 
     machine: Any
     context: ApplyContext
@@ -80,7 +83,10 @@ class Hooks(NamedTuple):
 
 
 class Preparation:
-    """The way from the spec in force to another, or at the start of a cluster to the same."""
+    """Computes the row changes that take the state from the machine spec in force to the next one.
+
+    At the start of a cluster, the two are the same.
+    """
 
     def __init__(
         self,
@@ -148,7 +154,7 @@ class Preparation:
         return Transaction(self._final, access)
 
     def _prepare_tasks(self) -> None:
-        """Hold the tasks of a restored state, and add the periodic ones.
+        """Suspend the tasks of a state that was restored from a backup, and add the periodic tasks.
 
         A command could add those too. But two clusters that have formed apart merge only if one has none.
         """
@@ -219,7 +225,7 @@ class Preparation:
     # -- rows and indexes ---------------------------------------------------------------------------
 
     def _fit_rows(self, transition: Transition) -> list[Sweep]:
-        """Finish the transition, and return the deletions that it leaves."""
+        """Finish the transition of the rows, and return the sweeps that must delete retired values."""
         definition, old, spec, rows = self._definition, self._old, self._spec, self._rows
         check = self._draft.row_check or row_check_before(definition, old, rows, spec)
         drops = definition.drops(spec.version)
@@ -231,7 +237,7 @@ class Preparation:
         self._add(planning.end_index_sweeps(self._rows, indexes))
 
     def _build_indexes(self, outdated: set[str]) -> None:
-        """An `outdated` index is in force already, so a row that it cannot hold must not stop the group.
+        """Build the indexes. An `outdated` one that cannot hold some row is left to a sweep.
 
         Its sweep names that row in the status, and waits for a command to repair it.
         """
@@ -255,7 +261,7 @@ class Preparation:
 def row_check_before(
     definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> RowCheck | None:
-    """Return the check of the large attributes that must precede a spec, if there is one."""
+    """Return the `RowCheck` that large attributes need before a new machine spec, or None."""
     if not needs_row_check(definition, rows, old.spec, spec):
         return None
     return RowCheck(definition, _defaults_before(definition, old, rows, spec), old.spec, spec)
@@ -264,7 +270,7 @@ def row_check_before(
 def _defaults_before(
     definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> Defaults:
-    """Return the defaults for the work that precedes a spec.
+    """Return the defaults with which rows are read and written while a new machine spec is prepared.
 
     What that work leaves out of the rows is read under the spec, so additions get its defaults.
     """
@@ -277,5 +283,5 @@ def _defaults_before(
 
 
 def has_pending_arguments(spec: MachineSpec) -> bool:
-    """Return True if a spec has the default of an argument that is not in force."""
+    """Return True if a machine spec records a default for an argument that is not yet in force."""
     return not call_defaults_of(spec).keys() <= recorded_calls(spec).parts.keys()

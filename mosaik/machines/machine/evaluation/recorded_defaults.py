@@ -1,4 +1,4 @@
-"""Converts between `Defaults` and the `EncodedDefaults` of a spec.
+"""Encode defaults for the log (`EncodedDefaults`), and decode them into Python values (`Defaults`).
 
 The default of something that is not in force may stem from a release that was rolled back. If this code gives
 that name another type or container, it means another thing, and the default does not count. It is
@@ -49,14 +49,14 @@ def encode_attribute(workspace: Workspace, name: str) -> bytes:
 
 
 def decode_attribute(encoded: bytes) -> Rows:
-    """Return the rows of an attribute's default."""
+    """Decode an attribute's recorded default into the rows that would store it."""
     rows = Rows()
     rows.apply(decode_effects(encoded).changes)
     return rows
 
 
 def read_defaults(state: DeclaredState, schema: RowSchema) -> Defaults:
-    """Return the defaults that bind this code while a schema is in force."""
+    """Decode the defaults that the log records with a schema. They override those in this code."""
     return _DefaultsReader(state, schema).read()
 
 
@@ -88,12 +88,12 @@ class _DefaultsReader:
         return self._defaults
 
     def _default_of(self, cls: Any, field: RecordField) -> Any:
-        """A default may be a record that lacks a later field."""
+        """Decode a field's default on demand, since another default may be a record that lacks the field."""
         self._read_field((cls, field.name))
         return self._defaults.of_field(cls, field)
 
     def _is_gone(self, retired: int) -> bool:
-        """Judge the mark of what is not in force. A migration that is still to come may read its values."""
+        """Return True if this retirement has taken effect, so that no coming migration reads the values."""
         return retired == UNVERSIONED or retired <= self._schema.version
 
     def _read_field(self, key: tuple[Any, str]) -> None:
@@ -153,7 +153,10 @@ class _DefaultsReader:
         return found[0] if found else None
 
     def _has_other_options(self, name: str, default: Any) -> bool:
-        """The schema would get this code's options, and nothing would ever convert the container."""
+        """Return True if a recorded default is another kind of dict or deque than this code declares.
+
+        Nothing would ever convert such a container, so the default must not be kept.
+        """
         declared = self._schema.code.attributes[name].options
         found = options_of(self._state, default)
         return bool(declared and found and declared != found)

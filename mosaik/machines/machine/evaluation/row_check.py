@@ -1,4 +1,4 @@
-"""`RowCheck`: shows that large attributes fit the next schema, without making commands wait for that.
+"""`RowCheck`: verifies in the background that large attributes fit the next schema.
 
 Theory of operation
 -------------------
@@ -40,7 +40,7 @@ from mosaik.schema.spec import contents_of, structure_of
 
 
 def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec) -> bool:
-    """Return True if a spec puts this code's schema in force, and some attribute is large."""
+    """Return True if `new` puts this code's changed schema in force, and some attribute is large."""
     return (
         old != new
         and any(needs_slices(rows, name) for name in definition.state.attributes)
@@ -50,7 +50,7 @@ def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: M
 
 
 class RowCheck:
-    """The check between two `specs`, for which `needs_row_check` holds. `defaults` are the first one's.
+    """Checks the large attributes of an old machine spec against a new one. `defaults` are the old.
 
     Attributes:
         total: The rows that `start` has to visit, of which it has `done` some.
@@ -83,14 +83,14 @@ class RowCheck:
         return self._until_error(chain(*searches, self._check_fork(rows, names, stale)))
 
     def _until_error(self, steps: Iterator[None]) -> Iterator[None]:
-        """Leave any error to `finish`, where it fails the spec and not the leader."""
+        """Run the steps, and keep any error for `finish`, so that it fails the upgrade and not the leader."""
         try:
             yield from steps
         except Exception as error:  # noqa: BLE001 - decoding a row may run the application's code
             self._error = error
 
     def _narrowed_indexes(self, rows: Rows) -> Iterator[DeclaredIndex]:
-        """Yield the large indexes that the spec replaces with unique ones, unless `migrate` comes first."""
+        """Yield the large indexes that become unique or are redefined as unique, unless `migrate` runs."""
         old, new = self.specs
         for name, before in (
             self._old.stored.attributes.items() if new.version == old.version else ()
@@ -102,7 +102,7 @@ class RowCheck:
                 yield index
 
     def _find_duplicate(self, rows: Rows, index: DeclaredIndex) -> Iterator[None]:
-        """Keep the old index if the new one cannot be built. The build finds any later duplicate."""
+        """Scan the source of a new unique index, and raise at a duplicate, so that the old index stays."""
         name, access, holders = index.definition.source, self._access(rows), dict[bytes, Any]()
         source = Elements(access, name, None, rows.collections[name], name)
         with suppress(CodecError, TypeError):  # The check or the build names such a row.
@@ -133,7 +133,7 @@ class RowCheck:
         self._checked = rows
 
     def finish(self, rows: Rows, check: Callable[[], None]) -> tuple[set[str], list[str]]:
-        """Name the large attributes that can stay as they are, and those of them that need a deletion.
+        """Return the large attributes that need no rewrite, and those of them with retired values.
 
         Raise `RowDoesNotFit` if a row of one does not fit. `check` may raise to end the search.
         """
@@ -170,7 +170,7 @@ class RowCheck:
         return StaleHeaders(self._old, layouts, self._drops, unrecorded, is_exact=is_exact)
 
     def _large(self, rows: Rows) -> Iterator[str]:
-        """Yield the large attributes, but not one whose container `Transition` has to convert or refuse."""
+        """Yield the large attributes, except those whose container `Transition` must convert or refuse."""
         header_of = self._access(rows).header
         for name, attribute in self._new.stored.attributes.items():
             if attribute.index is None and needs_slices(rows, name):
@@ -186,7 +186,7 @@ class RowCheck:
     def _can_stay(
         self, access: Access, stale: StaleHeaders, name: str, sort_key: Any, key: Cell, cell: Cell
     ) -> bool:
-        """Return False if a row must be rewritten with the spec. Raise if it does not fit."""
+        """Return False if a row must be rewritten before the new schema. Raise if it does not fit."""
         where, head = self._workspace.attributes[name].where, access.rows.heads[name]
         if is_urgent := bool(stale.all) and stale.is_urgent(key, cell):
             try:

@@ -194,17 +194,20 @@ class Runner:
         self._staged_events: Final[list[tuple[str, bytes]]] = []
 
     def returned_under(self, spec: MachineSpec | None) -> Returned:
-        """Do `Internals.returned`."""
+        """Return the codecs for results and events under a machine spec, by default the one in force."""
         return self.returned if spec is None else Returned(self.definition, spec)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
-        """From now on, only effects change the state. The arguments are called for queries."""
+        """Switch to replicated mode, in which only effects change the state.
+
+        Each query calls the two functions for its context and its time limit.
+        """
         self.query_context, self._query_budget = context, budget
         self.outside = Outside()
         self._plain.clear()
 
     def enforce(self, spec: MachineSpec) -> None:
-        """Read rows with the defaults of a spec, and let commands write only what it has."""
+        """Put a machine spec in force: read rows with its defaults, and limit writes to its schema."""
         state = self.definition.state
         self.spec = spec
         self.commands = CommandsInForce(self.definition, spec)
@@ -232,22 +235,22 @@ class Runner:
         return self.commands.read(call)
 
     def keep_checked(self, call: CheckedCall) -> None:
-        """Keep a long command for `take_checked`, in place of the one before it."""
+        """Cache one large, already decoded command for `take_checked`, replacing any earlier one."""
         self._checked = call
 
     def take_checked(self, encoded: bytes) -> CheckedCall | None:
-        """Return the kept command if it has these bytes. A run may modify it, so it is returned only once."""
+        """Return the cached command if it has these bytes, and forget it, since a run may modify it."""
         if (checked := self._checked) is None or checked.encoded != encoded:
             return None
         self._checked = None
         return checked
 
     def with_earliest_keys(self, payloads: list[bytes]) -> list[bytes]:
-        """Likewise for `CommandsInForce.with_earliest_keys`."""
+        """Recompute the fingerprints of idempotency keys; see `CommandsInForce.with_earliest_keys`."""
         return self.commands.with_earliest_keys(payloads)
 
     def encode_deferred(self, call: object, version: int, verb: str) -> bytes:
-        """Encode the call of a timer or task as every member can read it; see `Definition.encode_call`."""
+        """Encode a timer's or task's call so that every member can read it; see `Definition.encode_call`."""
         # The copy has real containers in place of views.
         encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
         is_migration = version > self.spec.version  # That precedes its spec.
@@ -256,7 +259,7 @@ class Runner:
         return self.commands.defer(encoded, f"it {verb}s")
 
     def start_backfill(self, backfill: object, key: object, then: object, bounds: Bounds) -> None:
-        """Do `MachineContext.start` in the running command or hook."""
+        """Start a backfill from the running command or hook; see `MachineContext.start`."""
         transaction = self.current.transaction
         assert transaction is not None
         assert transaction.context is not None
@@ -286,14 +289,14 @@ class Runner:
         return self._plain[name]
 
     def _with_key_type(self, name: str, copy: Any) -> Any:
-        """Let the copy of a table convert the keys of lookups, as the table does."""
+        """Give a copied `Table` its attribute's key type, so that lookups convert keys as usual."""
         if copy.__class__ is Table:
             label = self.definition.state.attributes[name].label
             set_key_type(copy, self._workspace.key_types.get(label))
         return copy
 
     def export(self, name: str) -> Any:
-        """Return an attribute for a copy of the machine, which may modify it."""
+        """Return an attribute's value for `copy` or `pickle`. The receiver may modify it."""
         is_outside = self.query_context is not None and self.current.transaction is None
         return self._peek(name) if is_outside else self.get(name)
 
@@ -320,7 +323,7 @@ class Runner:
         self._plain[name] = assigned_form(attribute, value, self._workspace.key_types)
 
     def calling(self, where: str, arguments: Iterable[Any]) -> AbstractContextManager[None]:
-        """Return the context for a command that is called as a method, or refuse the call."""
+        """Return the context manager for a command that is called as a method, or raise `ConfigError`."""
         if (transaction := self.current.transaction) is None:
             if self.query_context is None:
                 return nullcontext()
@@ -350,7 +353,7 @@ class Runner:
         return [(name, *self.rows.size_of(name)) for name in names]
 
     def name_row(self, rows: Rows, name: str, where: str, sort_key: Any) -> str:
-        """Do `describe_row` for a fork of the applied rows."""
+        """Return a row's name for a message, such as "Shop.orders['a']", in a fork of the applied rows."""
         access = Access(rows, self._workspace.codec, _no_limit, is_query=False)
         return describe_row(access, name, where, sort_key)
 
@@ -458,7 +461,7 @@ class Runner:
         return Evaluated(effects, encoded, None)
 
     def report_use(self, budget: Budget, size: int, room: int, since: float = -inf) -> None:
-        """Record what the latest command has used of its limits. See `Budget.used` for ``since``."""
+        """Report which fractions of its time and size limits the latest command has used."""
         method = name_of(self._command_class)
         self.health.on_use("command", method, "time", budget.used(since))
         self.health.on_use("command", method, "changes", size / room)
@@ -466,7 +469,7 @@ class Runner:
     def _run_slice(
         self, draft: Draft, part: Slice, context: ApplyContext, budget: Budget, room: int
     ) -> Evaluated:
-        """Do `run` for the timer of a sweep."""
+        """Run one slice of a sweep whose timer has fired, and advance the draft by its effects."""
         try:
             effects = self._evaluate_slice(draft, part, context, budget)
             if (size := len(encode_effects(effects))) > room:
@@ -579,7 +582,7 @@ class Runner:
     def packing(
         self, draft: Draft, context: ApplyContext, budget: Budget
     ) -> Generator[Transaction]:
-        """Open a transaction for `run_packed`. Only `Transaction.advance` changes the draft."""
+        """Open one transaction for all calls of a pack. Only `Transaction.advance` changes the draft."""
         transaction = self._begin(draft, context, budget, self._in_force)
         transaction.is_packed = True
         try:
@@ -598,7 +601,7 @@ class Runner:
         return encoded
 
     def query(self, run: Callable[[Any, Any], Any], query: Any) -> Any:
-        """Run a query on the applied state. Neither its result nor its `Rejected` shares anything."""
+        """Run a query on the applied state. Its result or `Rejected` is a deep copy."""
         if self.current.transaction is not None:
             return copy_value(run(self._machine, query))
         budget = self._query_budget()
@@ -634,7 +637,7 @@ class Runner:
         raise refusal
 
     def encode_answer(self, result: Any) -> bytes:
-        """Do `Internals.encode_answer`."""
+        """Encode the result of the latest query, within what remains of that query's time limit."""
         budget, query, used = self._latest_query
         encoded = self.returned.codec.encode_within(result, budget.check)
         if time.perf_counter() > budget.near_from:
@@ -643,7 +646,7 @@ class Runner:
         return encoded
 
     def report_size(self, kind: CallKind, call: Any, size: float, values: int) -> None:
-        """Record the ``values`` in a large call, and the part of the limit on its bytes that it takes."""
+        """Report which fractions of the limits on bytes and on values a large call has used."""
         method = name_of(call.__class__)
         self.health.on_use(kind, method, "bytes", size)
         self.health.on_use(kind, method, "values", values / MAX_VALUES)
@@ -691,7 +694,7 @@ class Runner:
         return first_timer(self.rows)
 
     def timers(self) -> Iterator[Timer]:
-        """Return the timers in firing order. Apply nothing meanwhile."""
+        """Return an iterator over the timers in firing order. Apply no effects while it is in use."""
         return timers_in(self.rows)
 
     # -- hooks --------------------------------------------------------------------------------------
@@ -708,13 +711,13 @@ class Runner:
         return ORIGIN not in self.rows.heads and self.rows.value(MIGRATED, 1) >= version
 
     def row_check(self, rows: Rows, spec: MachineSpec) -> RowCheck | None:
-        """Return the check of the large attributes that must precede a spec, if there is one."""
+        """Return the `RowCheck` that large attributes need before a new machine spec, or None."""
         return row_check_before(self.definition, self._previous(), rows, spec)
 
     def prepare(
         self, draft: Draft, context: ApplyContext, spec: MachineSpec, budget: Budget
     ) -> list[bytes]:
-        """Run the hooks that must precede a spec, and return their effects in parts.
+        """Migrate the draft to a new machine spec, and return the effects, split into log entries.
 
         It is safe on a worker thread, and advances the draft. If a hook raises, so does this, and the draft
         must be dropped.
@@ -738,7 +741,7 @@ class Runner:
         return InForce(self.spec, schema, self._defaults, self._in_force, self.commands)
 
     def stage(self, part: bytes) -> None:
-        """Apply a part from `prepare`, but show nothing of it before `commit_staged`."""
+        """Apply one part of a migration to a hidden fork, which `commit_staged` makes visible."""
         if self._staged is None:
             self._staged = self._visible_rows().fork()
         effects = decode_effects(part)
@@ -780,7 +783,10 @@ class Runner:
         return chain([SNAPSHOT_MAGIC], snapshot_events(self.history), rows)
 
     def internal_chunks(self) -> list[bytes]:
-        """Return a snapshot without the attributes. In a command, it has only that command's events."""
+        """Return snapshot chunks of the timers, tasks and events, without the attributes.
+
+        In a command, they include only that command's events.
+        """
         transaction, history = self.current.transaction, self.history
         if transaction is None or transaction.access.is_query:
             rows = self.rows.fork()

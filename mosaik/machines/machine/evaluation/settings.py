@@ -13,7 +13,7 @@ _MISSING: Final = object()
 
 
 class SettingsGuard:
-    """Detects and undoes what one run assigns in a machine's dict. `declared` names its state.
+    """Detects and undoes writes to a machine's `__dict__` during one command or hook.
 
     It ignores the `local` names, which any thread may assign at any time.
     """

@@ -1,4 +1,4 @@
-"""Find the rows that the next schema needs in another form, by the headers that they name."""
+"""Find the rows that must be rewritten for the next schema, judging by the headers that they use."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -22,12 +22,12 @@ def layouts_in(rows: Rows, classes: Classes) -> Iterator[tuple[bytes, Layout]]:
 
 
 def names_any(cell: Cell, texts: Iterable[bytes]) -> bool:
-    """Return True if a cell may have one of these ids of headers, or names."""
+    """Return True if an encoded cell contains one of these byte strings: header ids or field names."""
     return type(cell) is bytes and any(map(cell.__contains__, texts))
 
 
 def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
-    """Return the fields in force for which the next spec has no default."""
+    """Return the fields that are in force under the next schema, and have no recorded default there."""
     return {
         each.key
         for each in new.fields()
@@ -36,7 +36,7 @@ def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
 
 
 class StaleHeaders:
-    """The headers that have a field which the version `drops` retires, or lack an `unrecorded` one.
+    """The headers of *stale* rows: those that store a retired field, or omit one without a default.
 
     If `old` `is_exact`, no row has a field that it lacks.
 
@@ -83,10 +83,10 @@ class StaleHeaders:
 
     @property
     def may_be_urgent(self) -> bool:
-        """False if `is_urgent` is False for every row without an encoded key."""
+        """False if only a row with an encoded key can be urgent; see `is_urgent`."""
         return bool(self._urgent or self._with_extra)
 
     def is_urgent(self, key: Cell, cell: Cell) -> bool:
-        """Return True if a row would be misread under the next schema, so that no sweep can rewrite it."""
+        """Return True if the next schema would misread a row, so that its rewrite cannot wait for a sweep."""
         has_extra = names_any(cell, self._with_extra) and names_any(cell, self._extra_names)
         return has_extra or names_any(cell, self._urgent) or names_any(key, self.all)

@@ -71,7 +71,7 @@ class Execution:
         self.thread_ended_at = 0.0
 
     def start(self) -> None:
-        """Call the function in a copy of the current context. It does not raise."""
+        """Start the task's function in a copy of the current `contextvars` context. Never raises."""
         if self.task.owes_command:
             command = TaskStore(self._runner.rows).command_of(self.task)
             self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command or None))
@@ -86,7 +86,7 @@ class Execution:
         return self._run.is_cancelled
 
     def cancel(self) -> None:
-        """Ask the function to stop. A second request would interrupt its cleanup."""
+        """Ask the function to stop, but only once: a second cancellation would interrupt its cleanup."""
         if self._coroutine is not None and not (self.is_cancelled or self.is_on_thread):
             self._coroutine.cancel()
         self._run.is_cancelled = True
@@ -94,7 +94,7 @@ class Execution:
     def failure(
         self, error: BaseException, *, is_final: bool = False, has_returned: bool = False
     ) -> FailRun:
-        """Record an error, and return the outcome for it."""
+        """Remember the error of this run, and return the `FailRun` command that reports it."""
         self.error = error
         retry_ms = None if is_final else self._retry_ms(error)
         site = ErrorSite.of(error, self._runner.node_label(), None, is_restricted=False)

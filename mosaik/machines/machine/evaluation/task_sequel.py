@@ -1,4 +1,4 @@
-"""The application's command that shares an entry with the end of a task, and is thus applied once."""
+"""Apply the end of a task in one log entry with the command that follows it, so that it runs once."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -15,7 +15,9 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 
 
 class TaskEntry:
-    """Applies a `TaskCommand` to a draft. Its *sequel* is what the task returned, or what `on_failure` gives.
+    """Applies a `TaskCommand` to a draft, and supplies the application's command that follows it.
+
+    That *sequel* is the command that the task returned, or the one from its `on_failure`.
 
     Attributes:
         count: The result of the `TaskCommand`.
@@ -41,7 +43,7 @@ class TaskEntry:
 
     @property
     def changes(self) -> list[Change]:
-        """What has happened to the draft, without the effects of the sequel."""
+        """The changes to the task's rows, without those that the following command makes."""
         return self._store.changes + self._removal.changes
 
     @property
@@ -49,7 +51,10 @@ class TaskEntry:
         return bool(self._failure or (self._finish and self._finish.command))
 
     def sequel(self, read: Callable[[bytes], Any]) -> bytes:
-        """Return the encoded command. It runs the application's code, and `read` decodes a task's call."""
+        """Return the command that follows the task: its result, or what `on_failure` returns.
+
+        `read` decodes the task's call for `on_failure`.
+        """
         if self._finish is not None and self._finish.command:
             return self._finish.command
         assert self._failure is not None
@@ -65,7 +70,7 @@ class TaskEntry:
         return self._definition.encode_call(command, "return")[0]
 
     def revert(self, cause: BaseException, site: ErrorSite) -> None:
-        """Keep the task, because its sequel has failed."""
+        """Undo the removal of the task, because the command that follows it has failed."""
         if self._failure is None:
             assert self._finish is not None
             self._finish.revert(self._store, cause, site, self._now_ms)

@@ -70,7 +70,7 @@ UNSAVABLE: Final = (CodecError, TypeError, ValueError)
 
 
 class Transaction:
-    """One run of the application's code on some rows. A query gets its `context` when it asks."""
+    """The state as one command, query or hook sees and changes it. A query's `context` is made on demand."""
 
     __slots__ = (
         "_copied",
@@ -114,17 +114,17 @@ class Transaction:
         self._interned = 0
 
     def keep_indexes(self, scope: IndexScope) -> None:
-        """Maintain the indexes, which are otherwise read as plain tables. Call it first."""
+        """Enable index maintenance. Call this before any read; otherwise indexes are plain tables."""
         self._indexes = IndexKeeper(scope, self.access, self.get, self._values)
 
     def require_declared_index(self, name: str) -> None:
-        """Refuse to read an index that is maintained under another definition than this code's."""
+        """Refuse to read an index whose definition in force differs from that in this code."""
         if name in self._workspace.redefined:
             where = self._workspace.attributes[name].where
             raise AdditionNotInForce.of(f"it reads the changed index {where}")
 
     def update_indexes(self, *, is_final: bool) -> None:
-        """Call it when a command has returned. Raise `DuplicateKey` if that must be rejected."""
+        """Update the indexes after a command has returned. Raise `DuplicateKey` if it must be rejected."""
         if self._indexes is not None:
             self._indexes.update(is_final=is_final)
 
@@ -150,7 +150,7 @@ class Transaction:
         return elements_of(view)
 
     def _load_for_good(self, name: str) -> None:
-        """Load an attribute past the savepoint, which would take the rows of a default for writes."""
+        """Load an attribute with the savepoint suspended, so that loading a default is never undone."""
         savepoint, self.access.savepoint = self.access.savepoint, None
         try:
             self.get(name)
@@ -185,7 +185,7 @@ class Transaction:
         return reverse
 
     def timers_to_change(self, key: str) -> TimerChanges:
-        """Return the timers, of which the caller will start or cancel one."""
+        """Return the staged timer changes, after telling any savepoint how to undo a change of this key."""
         if self.timers is None:
             self.timers = TimerChanges(self.access.rows)
         if (savepoint := self.access.savepoint) is not None:
@@ -204,7 +204,10 @@ class Transaction:
                 )
 
     def _require_no_used_default(self, name: str) -> None:
-        """This code would take what the rows leave out for its own default, and leave that out too."""
+        """Fail the call if the rows rely on a pending default that this code's type forbids.
+
+        This code would read the omitted values as its own default.
+        """
         for flag, refusal in self._workspace.contradicted[name].items():
             if flag in self.access.rows.heads:
                 self.access.failure = CodecError(describe_refusals([refusal]))
@@ -314,7 +317,7 @@ class Transaction:
         return changes
 
     def advance(self, changes: list[Change]) -> bool:
-        """Apply the `changes` of a command, and let another find what a transaction of its own would load.
+        """Commit one command of a pack to the draft, and return True if the next can reuse this transaction.
 
         The views stay open and keep their writes. That is possible if each still stands for the rows of its
         attribute, under the schema of this code. Otherwise do nothing and return False.
@@ -348,7 +351,7 @@ class Transaction:
         return True
 
     def kept_defaults(self) -> list[Change]:
-        """Return the changes that give each default its rows if it is large, or the spec lacks it."""
+        """Return the changes that write out each default that is large, or that the log does not record."""
         changes: list[Change] = []
         for name in sorted(self._workspace.kept - self.access.rows.heads.keys()):
             with suppress(*UNSAVABLE):
@@ -382,7 +385,7 @@ class Transaction:
         )
 
     def modified(self) -> list[str]:
-        """Return the attributes whose values a query modified. Reading a `defaultdict` may do that."""
+        """Return the attributes that a query has modified, except any that may hold a `defaultdict`."""
         names = {change[1] for change in self.changes()} & self._values.keys()
         # An empty view loses its head if a release has made that the default.
         names -= {
@@ -426,7 +429,7 @@ class Transaction:
         return [(DROP, name)] if name in self.access.rows.heads else []
 
     def close(self) -> None:
-        """Leave the rows as they were found."""
+        """Undo this transaction's writes to the rows, and release its views."""
         self.access.release_claims()
         if self._indexes is not None:
             self._indexes.close()
@@ -436,7 +439,7 @@ class Transaction:
 
 
 def assigned_form(attribute: Attribute, value: Any, key_types: Mapping[str, KeyType]) -> Any:
-    """Return what an assignment binds an attribute to. A view stays the same object."""
+    """Convert an assigned value to the type in which the attribute holds it. A view is kept as it is."""
     if isinstance(value, ContainerView) and attribute.has_rows(value.__class__):
         return value
     stored = attribute.stored(value)

@@ -51,7 +51,7 @@ from mosaik.state_machine.values.table import Table
 
 
 class Transition:
-    """Starts at the schema `old` and its `defaults`. `add` applies changes to `rows`, and logs them."""
+    """Rewrites `rows` from the schema `old` to a new one. `add` applies each change, and logs it."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Transition:
         self._workspace = Workspace(state, old, defaults)
 
     def finish(self, new: RowSchema, drops: int, row_check: RowCheck | None) -> list[str]:
-        """Make all changes, and name the attributes whose retired fields a sweep must delete."""
+        """Make the remaining changes, and return the attributes whose retired fields a sweep must delete."""
         old, former = self._old, new.history.former_tags
         self._workspace = Workspace(self._state, new, self._defaults, drops)
         for name in replaced_defaults(old, self._defaults) & new.stored.attributes.keys():
@@ -94,7 +94,7 @@ class Transition:
         return to_sweep
 
     def convert(self, new: RowSchema) -> set[str]:
-        """Convert each value that then fits the next schema, and name the attributes concerned."""
+        """Convert the stored values to the new schema's types, and return the attributes concerned."""
         old = self._old
         names = converted_attributes(old.stored, new.stored)
         converter = Converter(new.stored, new.tags)
@@ -131,7 +131,7 @@ class Transition:
                         yield converted
 
     def _sort(self, name: str) -> None:
-        """Give a dict the rows of a table, if each key has a sort key of its own there."""
+        """Rewrite a dict attribute as a `Table`, unless a key has no sort key or shares one with another."""
         if self._rows.heads[name][0] == SORTED:
             return
         with closing(Transaction(self._workspace, self._access())) as transaction:
@@ -161,7 +161,7 @@ class Transition:
             self._add(changes)
 
     def retire(self, workspace: Workspace, version: int) -> None:
-        """Delete what a version retires, before the migration to a later one. It wrote with `workspace`."""
+        """Delete the attributes and fields that a version retires, before migrating to the next version."""
         self._workspace = workspace
         self._drop_attributes(version)
         self._rewrite(self._state.attributes.keys(), self._stale_headers(version, set()), None)
@@ -264,7 +264,7 @@ class Transition:
 
 
 def edited_containers(schema: RowSchema) -> set[str]:
-    """Name the attributes to which this code gives other `Options`."""
+    """Return the attributes whose kind of dict, factory or `maxlen` this code has changed."""
     stored = schema.stored.attributes
     return {
         name
@@ -274,7 +274,7 @@ def edited_containers(schema: RowSchema) -> set[str]:
 
 
 def replaced_defaults(schema: RowSchema, defaults: Defaults) -> set[str]:
-    """Name the attributes whose recorded default the next spec cannot carry over."""
+    """Return the attributes whose recorded default is invalid under this code's schema."""
     edited = edited_containers(schema) | converted_attributes(schema.stored, schema.code)
     return {name for name in schema.defaults.attributes if name in edited or name in defaults.unfit}
 

@@ -54,7 +54,7 @@ log = logging.getLogger("mosaik.groups")
 
 
 class Workspace:
-    """Reads and writes the rows of `schema`, without the fields that the version `drops` has retired.
+    """The codecs, defaults and guards with which transactions read and write rows under one schema.
 
     Attributes:
         indexes: Those to maintain. The code cannot read the `redefined` ones.
@@ -173,7 +173,7 @@ def _unshared_factories(state: DeclaredState, schema: RowSchema) -> dict[str, tu
 
 
 def is_large(default: Any) -> bool:
-    """Return True for a default that gets its rows in advance."""
+    """Return True if a default has so many elements that its rows are written in advance."""
     return default.__class__ in VIEWS and len(default) > _LARGE_DEFAULT
 
 

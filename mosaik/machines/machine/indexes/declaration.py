@@ -60,7 +60,7 @@ class IndexOf:
 
 
 class DeclaredAttribute(Protocol):
-    """The members of `Attribute` that indexes use."""
+    """The part of `Attribute`'s interface that index declarations need."""
 
     @property
     def where(self) -> str: ...
@@ -74,7 +74,7 @@ class DeclaredAttribute(Protocol):
 
 
 class DeclaredIndex(NamedTuple):
-    """A checked index.
+    """An `IndexOf` that has been validated against its source attribute.
 
     Attributes:
         text: Spells the `definition`. The rows hold it, to say how the index was built.
@@ -94,7 +94,7 @@ class DeclaredIndex(NamedTuple):
 
 
 def index_in(where: str, of: Any, default: Any) -> IndexOf | None:
-    """Return the mark of an attribute, if it has one. Refuse one that would have no effect."""
+    """Return an attribute's `IndexOf`, or None. Raise `ConfigError` if it is misplaced."""
     marks = [mark for _, part in annotations_within(of) for mark in _marks_of(part)]
     if not marks and not isinstance(default, IndexOf):
         return None
@@ -159,12 +159,12 @@ def _declare(
 
 
 def text_of(definition: Index) -> str:
-    """Return the `text` of an index. One that was built under another is built again."""
+    """Return the text that identifies how an index was built. A different text forces a rebuild."""
     return f"{definition} by declared types"
 
 
 def entry_types(definition: Index, source: Any) -> tuple[KeyType | None, ...]:
-    """Return the `types` of an index, as far as the annotation of its source has them.
+    """Return a `KeyType`, or None, for each indexed field and for the source's key.
 
     A field's value becomes a member only in a model that holds values. So an entry stays where it is if a
     release widens the field to a union with the class of those values.
@@ -187,7 +187,7 @@ def _key_type(types: list[Any], *, takes_values: bool) -> KeyType | None:
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
-    """Return the spelling of the source's key type, and the types of its records."""
+    """Return the source's key type as text, and the classes of its records."""
     of = bare_type(unaliased(source.of))
     cls, arguments = class_in(of), get_args(of)
     is_mapping = isinstance(cls, type) and issubclass(cls, Mapping) and len(arguments) == 2
@@ -211,7 +211,7 @@ def _is_typed_dict(record: Any) -> bool:
 
 
 def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
-    """Return the spelling of the types that a field has in these records, without None."""
+    """Return the type of an indexed field as text, across these record classes and without None."""
     types: list[Any] = []
     for record in records:
         fields = {each.name: each for each in bound_fields(record)}
@@ -261,7 +261,7 @@ def _require_types(own: DeclaredAttribute, parts: list[str], value: str) -> None
 
 
 def _spelling(types: list[Any], without: str = "") -> str:
-    """Return one text for all ways to write the union of some key types."""
+    """Return a canonical text for a union of key types, however the union was written."""
     names: set[str] = set()
     for member in (bare_type(it) for each in types for it in union_members(each)):
         cls, arguments = class_in(member), get_args(member)

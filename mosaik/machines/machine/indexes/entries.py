@@ -16,7 +16,7 @@ IndexEntry = tuple[Any, Any]
 
 
 def entry_of(index: DeclaredIndex, key: Any, record: Any) -> IndexEntry | None:
-    """Return None if the record is left out. Raise `TypeError` if a field is missing or of another type."""
+    """Return a record's index entry, or None if an indexed field is None. It may raise `TypeError`."""
     parts: list[Any] = []
     try:
         for getter in index.getters:
@@ -73,7 +73,7 @@ def is_same(one: Any, other: Any) -> bool:
 
 
 def duplicate_error(index: DeclaredIndex, holder: Any, entry: IndexEntry) -> DuplicateKey:
-    """Return the error for an entry whose sort key the record with the key `holder` has taken."""
+    """Return the `DuplicateKey` for a new entry that collides with the record at the key `holder`."""
     value, key = entry
     shown = MASK if index.has_excluded else preview(value)
     return DuplicateKey(

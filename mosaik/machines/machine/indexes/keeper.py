@@ -1,4 +1,4 @@
-"""`IndexKeeper`: which indexes a transaction reads, updates and builds.
+"""`IndexKeeper`: updates the indexes of a `Machine` within a transaction, and builds small ones.
 
 A row of its own says that an index is built, because an empty index has no rows.
 
@@ -69,7 +69,7 @@ class IndexKeeper:
         self._is_final = access.is_query
 
     def adopt(self, name: str, value: Any) -> Any:
-        """Return what the code gets for an attribute that was just loaded."""
+        """Wrap a freshly loaded attribute in an `IndexView` if it is an index. Return any other as it is."""
         if (index := self._scope.indexes.get(name)) is None:
             return value
         is_built = is_complete(index, self._access.rows)
@@ -102,7 +102,7 @@ class IndexKeeper:
             access.savepoint = savepoint
 
     def update(self, *, is_final: bool) -> None:
-        """Update the unique indexes after an inner call, and all at the end. Raise `DuplicateKey`."""
+        """Update all indexes if `is_final`, or else only the unique ones. It may raise `DuplicateKey`."""
         if self._is_final:
             return
         for name, index in self._scope.indexes.items():
@@ -116,7 +116,7 @@ class IndexKeeper:
                 self._update_unfinished(index)
 
     def resume(self) -> bool:
-        """After `finish`, prepare for the next command, or return False if an index may be unfinished."""
+        """Reset for the next command of a pack, or return False if an index may be under construction."""
         if self._flags or SWEEPS in self._access.rows.heads:
             return False
         self._is_final = False
@@ -149,12 +149,12 @@ class IndexKeeper:
         return index.name in self._scope.must_build
 
     def finish(self) -> list[Change]:
-        """Do the final update if it is still due, and return the changes to the indexes' own rows."""
+        """Update all indexes a last time, and return the changes to their built flags and sweeps."""
         self.update(is_final=True)
         return self._flags.copy()
 
     def close(self) -> None:
-        """Release the transaction, so that freeing it needs no garbage collection."""
+        """Drop the references to the transaction, so that freeing it needs no garbage collection."""
         self._is_final = True
         del self._get, self._loaded
 
@@ -169,7 +169,7 @@ def _not_readable(index: DeclaredIndex, rows: Rows) -> AdditionNotInForce:
 
 
 def set_built_flag(index: DeclaredIndex) -> Change:
-    """Return the change that makes an index readable."""
+    """Return the row change that marks an index as completely built, and so makes it readable."""
     return DEFINE, _BUILT + index.name, VALUE, index.text
 
 
@@ -179,13 +179,13 @@ def is_complete(index: DeclaredIndex, rows: Rows) -> bool:
 
 
 def outdated_indexes(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> set[str]:
-    """Name those indexes that were built under another text."""
+    """Return the names of the indexes that were built under another definition."""
     built = (it for name, it in indexes.items() if _BUILT + name in rows.heads)
     return {it.name for it in built if not is_complete(it, rows)}
 
 
 def drop_obsolete(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> list[Change]:
-    """Return the changes that remove each built index that is not among these."""
+    """Return the row changes that drop each built index which is no longer declared, or is outdated."""
     built = {name.removeprefix(_BUILT) for name in rows.heads if name.startswith(_BUILT)}
     kept = {name for name, it in indexes.items() if is_complete(it, rows)}
     return [(DROP, prefix + name) for name in sorted(built - kept) for prefix in ("", _BUILT)]

@@ -1,4 +1,4 @@
-"""The indexes that are in force. A leader maintains each as it is recorded, whatever its own code declares.
+"""Maintain the indexes that the schema in force has, even if the leader's code lacks or redefines them.
 
 So a release can remove or change an index while other members still read it.
 """

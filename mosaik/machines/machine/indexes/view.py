@@ -15,7 +15,7 @@ def write_refusal(where: str) -> ConfigError:
 
 
 class IndexView(TableView):
-    """Calls `refresh` before each lookup and at the start of each loop, and refuses all writes.
+    """A read-only `Table` view of an index. It calls `refresh` before each lookup and each loop.
 
     A loop runs on the entries of its start. Otherwise it would meet a record again that its body has moved.
     """
@@ -42,7 +42,7 @@ class IndexView(TableView):
         return super().range(**conditions)
 
     def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
-        """Each entry has the declared type, which only leaves open whether a time is naive."""
+        """Check only for a mix of naive and aware times, since index keys always have the declared type."""
         return super()._incomparable(before, kind) if kind in TIMES else []
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:

@@ -1,4 +1,4 @@
-"""The program of a child process."""
+"""The main program of a child process, which runs a node's tasks with ``process=True``."""
 
 import asyncio
 import faulthandler
@@ -45,7 +45,7 @@ from mosaik.primitives.idempotency_key import IdempotencyKey
 
 
 class _Node:
-    """The pipes to the node. They come as standard input and output, which the application must not use."""
+    """The child's pipes to its node. They arrive as standard input and output, and are kept private."""
 
     def __init__(self) -> None:
         self._input: Final = os.fdopen(os.dup(0), "rb", closefd=False)
@@ -74,7 +74,10 @@ class _Node:
             self._module_count = count
 
     def refuse_import(self, path: str) -> NoReturn:
-        """Tell the node, and wait to be killed. The application could catch an exception, and go on."""
+        """Report a file of another release to the node, and block until the node kills this process.
+
+        An exception would not do, because the application could catch it.
+        """
         if os.getpid() == self._pid:  # A fork has no pipes.
             with self._sending:
                 self.send(OtherRelease(path))
@@ -108,7 +111,7 @@ class _Group:
         return self._call(PurgeRequest(bool(backups)), None)
 
     def detach(self) -> None:
-        """Keep a thread that the function has left behind from taking the messages of the next run."""
+        """Disconnect from the node, so that a leftover thread cannot take the next run's messages."""
         with self._turn:
             self._node = None
 

@@ -1,4 +1,4 @@
-"""Both ends of ``run.group`` in a child process. They use the codecs and the checks of a client."""
+"""Carry the queries and commands of ``run.group`` from a task's child process to its node."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -79,7 +79,7 @@ class GroupCalls:
     async def answer(
         self, call: GroupCall, group: Any, new_spec: Callable[[], MachineSpec | None]
     ) -> GroupReply:
-        """Make a child's call. ``new_spec`` returns the spec in force, unless the child has it."""
+        """Run a child's query or command on the group. ``new_spec`` gives a changed machine spec, if any."""
         try:
             outcome, index = await self._call(call, group)
         except ResultUnavailable as error:

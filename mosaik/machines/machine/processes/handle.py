@@ -38,7 +38,7 @@ _MAX_LINE: Final = 1 << 16
 
 
 class ChildProcess:
-    """One child. All that can block runs on one thread, in the order of the calls."""
+    """The node's handle on one child process. Its blocking calls run in order on one thread."""
 
     def __init__(self, files: CodeFiles) -> None:
         self._files: Final = files
@@ -51,7 +51,7 @@ class ChildProcess:
 
     @property
     def is_usable(self) -> bool:
-        """True if the process is alive, and the node has accepted no other files since its start."""
+        """True if the process is alive, and the node still runs the code files that the child loaded."""
         is_alive = self._process is not None and self._process.poll() is None
         return is_alive and self._baseline_ns == self._files.baseline.time_ns
 
@@ -152,7 +152,7 @@ def _interpreter() -> str:
 
 
 def _preparation(definition: Definition, files: CodeFiles) -> Prepare:
-    """Say how a child finds the machine, or raise `ConfigError` if it could not."""
+    """Build the first message to a child, or raise `ConfigError` if it could not import the machine."""
     machine = definition.origin[0]
     refusal = ConfigError(
         f"a task with process=True must import {machine.__qualname__}. Define that at the top level "

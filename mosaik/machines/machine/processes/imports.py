@@ -55,7 +55,7 @@ class ImportGuard:
             self._require(path)
 
     def read(self, path: str) -> bytes:
-        """Return the content of a source file of the release."""
+        """Return a source file's bytes, after checking that they match the node's release."""
         try:
             source = Path(path).read_bytes()
         except OSError:

@@ -46,7 +46,10 @@ class Prepare(NamedTuple):
 
 
 class Call(NamedTuple):
-    """A run. The child sends any `GroupCall` and `PurgeRequest`, and then `Returned` or `Raised`."""
+    """Asks the child to run a task.
+
+    The child sends any number of `GroupCall` and `PurgeRequest`, and then `Returned` or `Raised`.
+    """
 
     run: TaskRun
     call: bytes
@@ -69,7 +72,7 @@ class PurgeRequest(NamedTuple):
 
 
 class GroupReply(NamedTuple):
-    """A result or an error of `OutcomeCodec`.
+    """The node's reply to a `GroupCall`: a result or an error, encoded by `OutcomeCodec`.
 
     Attributes:
         applied_at: The index of a command. With an error, ``outcome`` is the text of `ResultUnavailable`.
@@ -83,19 +86,19 @@ class GroupReply(NamedTuple):
 
 
 class OtherRelease(NamedTuple):
-    """In place of any message of the child: it needs a file that differs from the node's release."""
+    """The child reports that a file which it needs differs from the node's release."""
 
     path: str
 
 
 class Returned(NamedTuple):
-    """A result. That of a run is an encoded command, or None."""
+    """The child's reply on success. After a task, `value` is an encoded command or None."""
 
     value: Any
 
 
 class Raised(NamedTuple):
-    """An exception. ``is_in_result`` is True if the function has returned something that is invalid."""
+    """The child's reply on failure. ``is_in_result`` means that the function returned an invalid value."""
 
     encoded: bytes
     name: str
@@ -117,7 +120,7 @@ class Raised(NamedTuple):
         )
 
     def rebuild(self) -> BaseException:
-        """Return a copy. Many exceptions cannot be unpickled; those keep only their name and text."""
+        """Recreate the exception. One that cannot be unpickled keeps only its name and text."""
         with suppress(Exception):
             copy: BaseException = decode_without_imports(self.encoded)
             if text_of(copy) == self.text:
@@ -138,7 +141,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def decode_without_imports(data: bytes) -> Any:
-    """Decode a value, but load no library into the node that the application has kept out of it."""
+    """Unpickle a value without importing any module that the node has not loaded yet."""
     return _Unpickler(BytesIO(data)).load()
 
 

@@ -22,7 +22,7 @@ _IDLE_TIMEOUT: Final = 300.0
 
 
 class ProcessPool:
-    """The children of all groups with one machine on one event loop.
+    """The child processes that all groups of one machine class share on one event loop.
 
     Each function takes at most its ``concurrency`` of them, however many groups the node leads.
     """

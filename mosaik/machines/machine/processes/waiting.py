@@ -1,4 +1,4 @@
-"""`WaitingFunctions`, which a leader does not start because their processes would run another release."""
+"""`WaitingFunctions`: tasks that the leader holds back, because a code file on disk has changed."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,7 +12,7 @@ _INTERVAL: Final = 1.0
 
 
 class WaitingFunctions:
-    """Watches the file for which each function waits, and calls ``on_resumed`` when one matches again.
+    """Watches the changed file of each held-back task, and calls ``on_resumed`` when it is restored.
 
     Attributes:
         paths: By the name of a function, the file that differs.

@@ -179,7 +179,7 @@ class AppliedTasks:
 
 
 def _batches(store: TaskStore, tasks: Iterable[TaskState]) -> list[list[str]]:
-    """Split the ids of tasks so that no entry ends early."""
+    """Split task ids into batches that each fit the count and byte limits of one log entry."""
     batches: list[list[str]] = []
     size = 0
     for task in tasks:

@@ -4,7 +4,7 @@ A `Machine` replays no command, so its code must fit only the newest spec. While
 one, the node applies the log but runs no command or query. It stops if it catches up in that state.
 
 Code *fits* a spec unless one of its changes needs a mark. Its changes come into force with another spec
-of the same version; see `recording`.
+of the same version; see `spec_builder`.
 """
 
 from functools import cached_property, lru_cache, partial
@@ -59,7 +59,7 @@ def _is_refused(change: SchemaChange) -> bool:
 
 
 class RowsCode(MachineCode):
-    """A `MachineCode` that records and compares the whole description of a `Machine`."""
+    """Builds machine specs from a `Machine`'s class, and compares the class with those in the log."""
 
     def __init__(self, machine: AnyMachine, runner: Runner) -> None:
         self._runner = runner
@@ -81,7 +81,7 @@ class RowsCode(MachineCode):
         return with_contents(super().spec(version), contents)
 
     def _tagged_like(self, previous: MachineSpec, version: int) -> MachineSpec:
-        """Do `spec`, without the tags that the calls have not had so far."""
+        """Return this code's machine spec, without the class tags that calls lack under `previous`."""
         return self.spec(version, self._definition.commands_under(previous).untagged)
 
     def count_unknown_tags(self, spec: MachineSpec) -> int:
@@ -110,7 +110,7 @@ class RowsCode(MachineCode):
         return replace(self.successor(None, self.version), protocol=SUPPORTED.highest)
 
     def can_complete(self, spec: MachineSpec) -> bool:
-        """Return True if a spec lacks a description that this code can supply."""
+        """Return True if a machine spec has no schema of this machine, and this code can supply one."""
         if not self.describes(spec):
             return True
         return spec.version == self.version and contents_of(spec).schema is None
@@ -158,7 +158,7 @@ class RowsCode(MachineCode):
     def _judged(
         self, old: Schema, spec: MachineSpec, version: int
     ) -> list[tuple[Change, SchemaChange]]:
-        """Return the changes from a spec's description to a version of this code, with their verdicts."""
+        """Compare the schema `old` with a version of this code, and pair each change with its verdict."""
         definition, recorded = self._definition, recorded_trees(spec)
         commands = definition.commands_under(spec)
         queries = definition.query_calls.tagged_like(spec.version, recorded)
@@ -221,5 +221,5 @@ class RowsCode(MachineCode):
         self._runner.enforce(self._own_part(spec))
 
     def _own_part(self, spec: MachineSpec) -> MachineSpec:
-        """Return an empty spec in place of that of a plain `StateMachine`, which a rebind may leave."""
+        """Return the machine spec, or an empty one if a plain `StateMachine` wrote it before a rebind."""
         return spec if spec.is_of_machine else MachineSpec(spec.version)

@@ -1,4 +1,4 @@
-"""What the comparison of schemas cannot know, because it needs the defaults in this code."""
+"""Check the default values in this code, which a `Schema` does not contain and so cannot compare."""
 
 import reprlib
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ from mosaik.state_machine.values.rejections import rejection_fields
 
 
 def default_flaw(definition: Definition, tag: str, name: str) -> str:
-    """Say why the default of a new field cannot stand for the earlier values, or return ""."""
+    """Say why a new field's default cannot fill the values stored earlier, or return "" if it can."""
     cls = next(cls for cls, each in definition.tags.items() if each == tag)
     public = rejection_fields(cls) if issubclass(cls, Rejected) else fields_of(cls)
     field = next(it for it in (*public, *private_fields_of(cls)) if it.stored_name == name)
@@ -43,7 +43,7 @@ def default_flaw(definition: Definition, tag: str, name: str) -> str:
 
 
 def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaChange]:
-    """Yield each default of this code that differs from the recorded one, which stays."""
+    """Yield a change for each default that this code has edited. The recorded default stays in force."""
     defaults, classes = read_defaults(state, schema), state.classes_for(None)
     for name in sorted(defaults.attributes.keys() - replaced_defaults(schema, defaults)):
         attribute = state.attributes[name]

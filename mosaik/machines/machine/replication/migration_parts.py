@@ -29,7 +29,7 @@ class StagedParts:
         self.is_empty.set()
 
     def apply(self, entry: Entry[Any]) -> None:
-        """Handle an entry that is no command."""
+        """Stage a ``MIGRATION`` entry, or commit the staged parts at a ``VERSION`` entry."""
         if entry.term != self._term:
             self.discard()
         if entry.kind is EntryKind.MIGRATION:

@@ -16,7 +16,7 @@ _DECODED_SHARE: Final = 0.25
 
 
 class RunnerPaging:
-    """See `Paging`. A checkpoint is a snapshot without the paged collections, and then their listing."""
+    """Implements `Paging` for a `Machine`. A checkpoint lists the pages of collections, not their rows."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner

@@ -1,4 +1,4 @@
-"""Builds the specs of a `Machine`.
+"""Build the `MachineSpec` that the leader logs for a `Machine`: its schema, defaults and history.
 
 Theory of operation
 -------------------
@@ -53,7 +53,7 @@ _MAX_NEW_BYTES: Final = 12 << 10
 
 
 def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
-    """Return the spec with which this code starts a group."""
+    """Return the first machine spec of a new group: `structure` with this code's defaults."""
     schema = definition.row_schema(structure)
     names = schema.stored.attributes
     return _fitted(with_defaults(structure, _encoded(definition, schema, OF_CODE, names, ())), ())
@@ -62,7 +62,7 @@ def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
 def successor(
     definition: Definition, structure: MachineSpec, previous: MachineSpec, flags: Container[str]
 ) -> MachineSpec:
-    """Return a spec with this code's `structure`, and the defaults that `previous` has fixed."""
+    """Return the next machine spec: this code's `structure`, with the defaults from `previous`."""
     old, new = _without_unused(definition, previous, flags), definition.row_schema(structure)
     before = contents_of(previous)
     defaults = read_defaults(definition.state, old)
@@ -101,7 +101,7 @@ def successor(
 
 
 def amended(definition: Definition, spec: MachineSpec, flags: Container[str]) -> MachineSpec:
-    """Return a spec with the defaults of all that this code adds to it."""
+    """Return a machine spec with the same schema, plus the defaults of the parts that this code adds."""
     schema = _without_unused(definition, spec, flags)
     defaults = read_defaults(definition.state, schema)
     names = schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
@@ -120,7 +120,7 @@ def amended(definition: Definition, spec: MachineSpec, flags: Container[str]) ->
 
 
 def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
-    """Drop the largest new defaults of attributes until the log takes a spec. Rows then hold those."""
+    """Drop the largest new attribute defaults until a spec fits its size limit. Rows then store those."""
     defaults = contents_of(spec).defaults
     kept = dict(defaults.attributes)
     spare = sorted((len(each), name) for name, each in kept.items() if name not in recorded)
@@ -131,7 +131,7 @@ def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
 
 
 def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[str]) -> RowSchema:
-    """Return a spec's schema without the defaults that are not in force and have no flag."""
+    """Return a machine spec's `RowSchema` without the pending defaults whose usage flag is not set."""
     schema, calls = definition.row_schema(spec), recorded_calls(spec).parts
     defaults, parts = schema.defaults, _parts_of(schema.in_force)
     parts |= {("", name) for name in defaults.attributes if attribute_flag(name) in flags}
@@ -152,7 +152,7 @@ def _of_other_releases(old: RowSchema, new: Schema) -> EncodedDefaults:
 
 
 def _parts_of(schema: Schema) -> set[tuple[str, str]]:
-    """Return the tag and the name of all that can have a default. An attribute has no tag."""
+    """Return (class tag, name) for each field, and ("", name) for each attribute, of a schema."""
     fields = {
         (tag, it) for tag, cls in schema.classes.items() for it in (*cls.fields, *cls.private)
     }
@@ -175,7 +175,7 @@ def _encoded(
     names: Iterable[str],
     fields: Iterable[StoredField],
 ) -> EncodedDefaults:
-    """Return the defaults of a schema, with those of some more attributes and fields."""
+    """Return a schema's encoded defaults, extended by those of the given attributes and fields."""
     workspace = Workspace(definition.state, schema, defaults, definition.drops(schema.version))
     attributes = {name: rows for name in names if (rows := encode_attribute(workspace, name))}
     values: dict[tuple[str, str], bytes] = {}
@@ -196,7 +196,7 @@ def _encoded(
 def _with_fields(
     defaults: EncodedDefaults, values: Mapping[tuple[str, str], bytes], earlier: EncodedDefaults
 ) -> EncodedDefaults:
-    """Return the defaults with those of some more fields. Those that were recorded `earlier` always fit."""
+    """Add encoded field defaults, up to the size limit. Those recorded `earlier` are always kept."""
     recorded = {(tag, name) for tag, each in earlier.fields.items() for name in each}
     by_tag = {tag: dict(each) for tag, each in defaults.fields.items()}
     for (tag, name), value in _within_limit(values, recorded).items():

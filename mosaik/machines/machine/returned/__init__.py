@@ -1,4 +1,4 @@
-"""What a `Machine` returns: its results, events and rejections.
+"""Encode and decode the results, events and rejections of a `Machine` across changes of its code.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""The names of the classes in results and events, and the defaults that fill their gaps."""
+"""Resolve the classes in results and events, and fill in the fields that their writer lacked."""
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
@@ -51,7 +51,7 @@ def described_fields(cls: Any) -> tuple[RecordField, ...]:
 
 
 class Gaps:
-    """Judges the fields that this code has and a value lacks, while a spec is in force.
+    """Decides which default, if any, fills a field that this code has and a received value lacks.
 
     Attributes:
         may_convert: Whether other code may have written text for a member, a dict for a table, or the
@@ -83,7 +83,7 @@ class Gaps:
         )
 
     def notice(self, header: Header, *, is_declared: bool) -> None:
-        """Learn from the header of a value that its writer has converted a type, even before the spec."""
+        """Enable conversion if a header shows that its writer already uses a `StrEnum` or a `Table`."""
         if not is_declared and _IS_TEXT in header.fields:
             self._converter.text_enums.add(header.name)
             self.may_convert = True
@@ -102,24 +102,24 @@ class Gaps:
         return field.retired == UNVERSIONED or field.retired <= self._version
 
     def is_in_force(self, cls: Any, field: RecordField) -> bool:
-        """Return True if the spec has a field, so that other code may read it."""
+        """Return True if the schema in force has a field, so that other code may read it."""
         known = self.schema.in_force.classes.get(self.tags[cls])
         return bool(
             self._is_recorded and known and field.stored_name in (*known.fields, *known.private)
         )
 
     def recorded_default(self, cls: Any, field: RecordField) -> bytes:
-        """Return the tokens of a field's default, or no bytes if the spec has none."""
+        """Return a field's encoded default from the log, or b"" if none is recorded."""
         return self.schema.defaults.fields.get(self.tags.get(cls, ""), {}).get(
             field.stored_name, b""
         )
 
     def lost_names(self, cls: Any) -> list[str]:
-        """Return the stored names of the fields that the group has retired."""
+        """Return the stored names of the fields that earlier schemas have removed from a class."""
         return self.schema.history.retired_fields.get(self.tags[cls], [])
 
     def describe_lacking(self, cls: Any, field: RecordField, others: Iterable[str] = ()) -> str:
-        """Say why a value cannot do without a field, or return "" if a default stands for it.
+        """Say why a value that lacks this field is unreadable, or return "" if a default can fill it.
 
         `others` are the fields that the writer has and this code lacks, and those that it has retired.
         """
@@ -147,7 +147,7 @@ class Gaps:
         return ""
 
     def is_member_in_force(self, member: Enum) -> bool:
-        """Return True if the spec gives a member's value one of the names that it has in this code."""
+        """Return True if an enum member has the same name and value in the schema in force."""
         cls = type(member)
         known = self.schema.in_force.classes.get(self.tags[cls])
         names = (name for name, each in cls.__members__.items() if each is member)
@@ -155,7 +155,7 @@ class Gaps:
         return any(each and each.value == repr(member.value) for each in recorded)
 
     def describe_unreadable(self, cls: Any) -> str:
-        """Say why this code cannot read the instances that the code in force writes, or return ""."""
+        """Say why this code cannot read a class as the schema in force has it, or return ""."""
         if (known := self.schema.in_force.classes.get(self.tags[cls])) is None:
             return ""
         fields = described_fields(cls)
@@ -167,7 +167,7 @@ class Gaps:
 
 
 class _NamedMember(MemberShape):
-    """A member that is read by its value only if that has the same meaning in this code.
+    """The shape of an enum that decodes a value only if it names the same member in this code.
 
     Nothing refuses a client in whose code another member has the value. It gets `Unknown`.
     """
@@ -188,7 +188,7 @@ class _NamedMember(MemberShape):
 
 
 class ReturnedClasses(Classes):
-    """Reads any class of the description, and writes those with the `writable` tags.
+    """The `Classes` for results and events. It reads any class, and writes only `writable` tags.
 
     `advise` returns the remedy for a class that is not writable.
     """
@@ -231,7 +231,7 @@ class ReturnedClasses(Classes):
         return self._extended.get(encoded, encoded)
 
     def candidates(self, header: Header) -> list[Any]:
-        """A header has a module only if the writer has another class of that name. That one is no match."""
+        """Return the classes that a header may mean, excluding namesakes from another module."""
         named, tag = super().candidates(header), class_tag(header.name, header.module)
         exact = [cls for cls in named if self._gaps.tags[cls] == tag]
         home = header.module.partition("[")[0]

@@ -1,4 +1,4 @@
-"""`ReturnedCodec`: a `ResultCodec` whose rejections follow the description too."""
+"""`ReturnedCodec`: a `ResultCodec` that also keeps rejections readable across changes of the schema."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -21,7 +21,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class ReturnedCodec(ResultCodec):
-    """Encodes the values of one role, and decodes those of any.
+    """Decodes any result, event or rejection, but encodes only the classes allowed for one use.
 
     A listed rejection is written as a record is: with the stored names of its attributes, and with the
     `fields` of its class. A reader that cannot fill a gap gets the nearest base class that it can read.
@@ -33,7 +33,7 @@ class ReturnedCodec(ResultCodec):
         self._gaps: Final = gaps
 
     def _declare_rejection(self, cls: type[ErrorResult]) -> None:
-        """The description has all classes already."""
+        """Declare nothing, because the schema already contains the classes of all rejections."""
 
     def _encode_rejection(self, rejection: ErrorResult) -> bytes:
         cls = type(rejection)
@@ -65,7 +65,7 @@ class ReturnedCodec(ResultCodec):
         )
 
     def _checked_fields(self, cls: type[Rejected], given: dict[str, Any]) -> Sequence[RecordField]:
-        """Return the attributes of a class. Raise `UnsupportedValue` unless the description has them all."""
+        """Return a rejection's declared fields. Raise `UnsupportedValue` if it has an undeclared one."""
         is_listed = cls in self._definition.rejections
         fields = rejection_fields(cls) if is_listed else _own_fields(cls)
         declared, remedies = _declared_names(cls), list[str]()

@@ -1,4 +1,4 @@
-"""The defaults that a spec keeps for the fields of results, events and rejections."""
+"""Choose the defaults that the log records for the fields of results, events and rejections."""
 
 from contextlib import suppress
 
@@ -16,7 +16,7 @@ from mosaik.state_machine.values.copying import copy_value
 def returned_defaults(
     definition: Definition, previous: MachineSpec, structure: MachineSpec
 ) -> dict[tuple[str, str], bytes]:
-    """Return the defaults of the spec after `previous`, by tag and stored name.
+    """Return the defaults of returned fields for the next machine spec, by tag and stored name.
 
     A field gets one when it comes into force in a class that was in force already, and then keeps it. The
     classes that were and remain stored are left out, because their rows need the same defaults.

@@ -1,4 +1,4 @@
-"""`Returned`: how one machine's code writes and reads what it returns, while one spec is in force."""
+"""`Returned`: encodes and decodes a machine's results, events and rejections under one schema."""
 
 import inspect
 from collections.abc import Callable, Iterable
@@ -28,7 +28,7 @@ from mosaik.state_machine.values.unknown import Unknown, replace_unknown_literal
 
 
 class Returned:
-    """Builds each part when it is first needed, because a node that starts may pass many specs."""
+    """The codecs for results and events. They are built lazily, since a replay may pass many schemas."""
 
     def __init__(self, definition: Definition, spec: MachineSpec) -> None:
         self._definition: Final = definition
@@ -49,12 +49,12 @@ class Returned:
 
     @cached_property
     def codec(self) -> ReturnedCodec:
-        """Decodes any result, and encodes those of queries."""
+        """The codec that decodes every result, and encodes the results of queries."""
         return self._codec(self._definition.description.tags_with(NAMED), _advise_annotation)
 
     @cached_property
     def logged(self) -> ReturnedCodec:
-        """Encodes the results of commands. The log holds them, so a query's class will not do."""
+        """The codec that encodes the results of commands. It refuses classes that only queries use."""
         writable = self._definition.description.tags_with(Role.STORED | Role.RETURNED)
         return self._codec(writable, _advise_annotation)
 
@@ -69,7 +69,7 @@ class Returned:
 
     @cached_property
     def unreadable(self) -> dict[type, str]:
-        """Why this code could not read the result of a command, by the class of its calls."""
+        """Maps each command whose result this code could not read to the reason."""
         problems = self._problems_of_calls(self._unreadable_classes)
         if problems:  # An import then sends its rows one by one, and each is judged by its class.
             problems[Pack] = min(problems.values())
@@ -82,12 +82,12 @@ class Returned:
 
     @cached_property
     def awaiting_retirement(self) -> dict[type, str]:
-        """The field that a command's result would lack, although other members may still read it."""
+        """Maps each command whose result would lack a field that is still in force to that field's name."""
         return self._problems_of_calls(self._retiring)
 
     @cached_property
     def _retiring(self) -> dict[str, str]:
-        """A field that this code has retired and the spec still has, by the tag of its class."""
+        """Maps a class's tag to a field that this code has retired, and that is still in force."""
         gaps = self._gaps
         return {
             tag: f"{cls.__name__}.{field.name}"
@@ -97,7 +97,10 @@ class Returned:
         }
 
     def _problems_of_calls(self, by_tag: dict[str, str]) -> dict[type, str]:
-        """Leave out the queries. A member answers those with its own code, whatever the spec says."""
+        """Map each command whose result contains a class in `by_tag` to that class's problem.
+
+        Queries are skipped, because a member answers them with its own code.
+        """
         definition, found = self._definition, dict[type, str]()
         for cls, handler in definition.commands.items() if by_tag else ():
             call = definition.description.calls.get(handler.method.name)
@@ -115,7 +118,7 @@ class Returned:
 
     @cached_property
     def _event_type(self) -> Type:
-        """An event needs no listing if it is a text or a dict, so one of those is never converted."""
+        """The declared event types plus `str` and `dict`, which need no listing and are never converted."""
         return *self._definition.description.events, "str", Container("dict", ((ANY,), (ANY,)))
 
     @cached_property
@@ -129,7 +132,7 @@ class Returned:
         return f"{cls.__name__} is not listed as an event; write `{line}`"
 
     def encode_event(self, key: str, value: object, check: Callable[[], None]) -> tuple[str, bytes]:
-        """Return an event as effects hold it. Raise `CodecError`, or what ``check`` raises."""
+        """Return an event's key and encoded value. Raise `CodecError`, or what ``check`` raises."""
         try:
             key = str.encode(key).decode()
         except (TypeError, ValueError) as error:
@@ -157,7 +160,7 @@ class Returned:
         return self._codec({*self._gaps.tags.values()} - self._retiring.keys(), _advise_annotation)
 
     def event_reader(self, of: Any) -> Callable[[bytes], Any]:
-        """Return what decodes the value of an event, and raises `CodecError` unless it has this type.
+        """Return a function that decodes an event's value, and raises `CodecError` unless it has this type.
 
         Raises:
             ConfigError: The type has a class that the machine does not list.

@@ -49,12 +49,12 @@ split_key: Final = msgspec.msgpack.Decoder().decode
 
 
 def identity_of(key: Cell) -> Any:
-    """Return what `Collection.find` takes for the key of a row."""
+    """Return the part of a row's key cell that is equal for all equal keys; see `Collection.find`."""
     return split_key(key)[0] if type(key) is bytes else key
 
 
 class Leaf(Protocol):
-    """Consecutive rows, which only the collection with the mark `owner` may change."""
+    """A block of consecutive rows. Only the collection whose token is `owner` may change it in place."""
 
     owner: object
 
@@ -83,7 +83,7 @@ def _cell_ids(leaf: Leaf) -> Iterator[tuple[int, int]]:
 
 
 class Collection:
-    """The rows of one container, ordered by their sort keys, which are called sort keys.
+    """The encoded rows of one container, ordered by their sort keys.
 
     While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding. `length` is the
     total length of the keys and values that are bytes or strings.
@@ -150,7 +150,7 @@ class Collection:
         return self._leaves[side].sort_keys[side]
 
     def first_sort_key(self, low: Any, high: Any) -> Any:
-        """Return the first sort key from `low` and below `high`, or None."""
+        """Return the lowest sort key that is at least `low` and below `high`, or None."""
         number = bisect_right(self._bounds, low)
         for leaf in self._leaves[number : number + 2]:
             if (at := bisect_left(sort_keys := leaf.sort_keys, low)) < len(sort_keys):
@@ -160,7 +160,7 @@ class Collection:
     def scan(
         self, low: Any = None, high: Any = None, *, reverse: bool = False
     ) -> Iterator[Columns]:
-        """Yield the rows from `low` and below `high`. Modify neither them nor the collection meanwhile."""
+        """Yield the rows with `low` <= sort key < `high`, as columns. Modify nothing meanwhile."""
         first = 0 if low is None else bisect_right(self._bounds, low)
         last = len(self._bounds) if high is None else bisect_left(self._bounds, high)
         for number in range(last, first - 1, -1) if reverse else range(first, last + 1):
@@ -188,7 +188,7 @@ class Collection:
             yield from zip(*columns, strict=True)
 
     def changed_since(self, fork: "Collection") -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield at least those rows whose key and value no row of an earlier fork has."""
+        """Yield the rows that were added or changed since an earlier fork, and possibly some others."""
         shared = set(map(id, fork._leaves))
         for leaf in self._leaves:
             if id(leaf) in shared or not leaf.sort_keys:
@@ -199,7 +199,7 @@ class Collection:
             yield from compress(zip(leaf.sort_keys, leaf.keys, leaf.values, strict=True), is_new)
 
     def count_between(self, low: Any, high: Any) -> int:
-        """Count the rows from `low` and below `high`, which is greater, without visiting them."""
+        """Count the rows with `low` <= sort key < `high`, without visiting them. Requires `low` < `high`."""
         leaves = self._leaves[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
         before_last = sum(len(leaf.sort_keys) for leaf in leaves[:-1])
         return (
@@ -209,7 +209,7 @@ class Collection:
         )
 
     def estimate_between(self, low: Any, high: Any) -> int:
-        """Do `count_between`, or approximate it where that would have to read from the disk."""
+        """Count the rows in a range. A paged collection estimates, to avoid reading from the disk."""
         return self.count_between(low, high)
 
     def put(self, sort_key: Any, key: Cell, value: Cell) -> Row | None:
@@ -297,7 +297,7 @@ class Collection:
                 return
 
     def _pairs_with(self, number: int) -> range:
-        """Return the number of the first leaf in each pair of neighbours that a leaf belongs to."""
+        """Return the index of the left leaf of each pair of neighbours that includes this leaf."""
         return range(max(number - 1, 0), min(number + 1, len(self._bounds)))
 
     def extend(self, sort_keys: list[Any], keys: list[Cell], values: list[Cell]) -> None:
@@ -328,7 +328,7 @@ class Collection:
             shard[identity] = sort_key
 
     def release(self) -> None:
-        """Free the rows in small steps, between which other threads can run. Use nothing afterwards."""
+        """Free the rows in small steps, so that other threads can run. The collection is then unusable."""
         self._own_shards.clear()
         while self._shards:
             self._shards.popitem()

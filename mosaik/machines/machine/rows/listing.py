@@ -1,4 +1,4 @@
-"""The part of a checkpoint that names the pages of collections in place of their rows.
+"""Write and read the part of a checkpoint that lists the pages of collections instead of their rows.
 
 The first chunk describes the collections. The pages of each follow in chunks of extents and bounds.
 """
@@ -42,7 +42,7 @@ def paged_collections(rows: Rows) -> dict[str, PagedCollection]:
 
 
 def list_pages(fork: Rows, pool: PagePool, pins: list[object]) -> Iterator[bytes]:
-    """Write the pages that the file lacks, add all to `pins`, and yield the chunks that name them."""
+    """Write all unwritten pages to the file, pin every page, and yield the chunks that list them."""
     collections = paged_collections(fork)
     yield _encode(
         [
@@ -58,7 +58,7 @@ def list_pages(fork: Rows, pool: PagePool, pins: list[object]) -> Iterator[bytes
 
 
 def adopt_pages(rows: Rows, pool: PagePool, chunks: Iterator[bytes], pins: list[object]) -> None:
-    """Add the collections of `list_pages` to the rows, and their pages to `pins`. The pool must be new."""
+    """Restore the collections that `list_pages` has listed, and pin their pages. The pool must be new."""
     # A copy of a dict's keys shares pages with it, and each extent must be freed only once.
     known: dict[bytes, Page] = {}
     found = [(each, *_read(each, pool, chunks, known)) for each in _decode_listed(next(chunks))]

@@ -30,7 +30,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class PagedCollection(Collection):
-    """Any method that touches a row may raise `UnreadablePage`.
+    """A `Collection` whose leaves can be evicted to a file. Any read may raise `UnreadablePage`.
 
     Attributes:
         key_length: The part of `length` that the keys have.
@@ -53,7 +53,7 @@ class PagedCollection(Collection):
         return self._bounds
 
     def adopt(self, pages: list[Page], bounds: list[Any]) -> None:
-        """Take the `pages` and `bounds` of a checkpoint. Only an index needs them to be read."""
+        """Take the pages and bounds of a checkpoint. Pages are read only to rebuild a dict's key index."""
         self.pages[:] = pages
         self._bounds = bounds
         for sort_keys, keys, _ in self.scan() if self.is_indexed else ():
@@ -87,7 +87,7 @@ class PagedCollection(Collection):
     def scan(
         self, low: Any = None, high: Any = None, *, reverse: bool = False
     ) -> Iterator[Columns]:
-        """Search each page anew, because here even the replacement of a value may split one."""
+        """Yield the rows in a range, finding each page anew, since any write may split a page."""
         bounds, step = self._bounds, -1 if reverse else 1
         for done in count():
             first = 0 if low is None else bisect_right(bounds, low)
@@ -105,7 +105,7 @@ class PagedCollection(Collection):
                 return
 
     def estimate_between(self, low: Any, high: Any) -> int:
-        """Read only the pages at both ends. Those between them count with the average of the others."""
+        """Estimate the rows in a range from its two end pages and the average size of the others."""
         first, last = bisect_right(self._bounds, low), bisect_left(self._bounds, high)
         if (inner := last - first - 1) <= 0:
             return self.count_between(low, high)
@@ -114,7 +114,7 @@ class PagedCollection(Collection):
         return at_ends + inner * (self.count - len(head) - len(tail)) // (len(self.pages) - 2)
 
     def changed_since(self, fork: Collection) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Read only the pages that the two do not share. Encodings tell `0`, `0.0` and `False` apart."""
+        """Yield the rows that differ from a fork's, reading only the pages that the two do not share."""
         shared = set(map(id, fork._leaves))
         bounds = [None, *self._bounds, None]
         for number, page in enumerate(self.pages):
@@ -160,13 +160,13 @@ class PagedCollection(Collection):
         return old
 
     def _split(self, number: int, at: int) -> None:
-        """Leave that to `put`, which also knows the bytes."""
+        """Do nothing. `put` splits pages, because it also knows their size in bytes."""
 
     def _join_sparse(self, number: int) -> None:
-        """Leave that to `delete`, which also knows the bytes."""
+        """Do nothing. `delete` joins pages, because it also knows their size in bytes."""
 
     def _join_small(self, number: int) -> None:
-        """Join a page with a neighbour. However few rows it has, it takes a whole block of the file."""
+        """Merge a small page with a neighbour, because every page takes at least one block of the file."""
         for first in self._pairs_with(number):
             one, other = self.pages[first : first + 2]
             for page in one, other:
@@ -198,7 +198,7 @@ class PagedCollection(Collection):
         return page
 
     def _new_page(self, columns: Columns, size: int) -> Page:
-        """Return a page that is not evicted before the pool has been charged for it."""
+        """Return a new page in memory. It cannot be evicted until `PagePool.charge` has counted it."""
         page = Page(self._pool)
         page.owner = self._owner
         page.columns = columns

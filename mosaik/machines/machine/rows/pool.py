@@ -41,7 +41,7 @@ _decode: Final = msgspec.msgpack.Decoder(Columns).decode
 
 
 class Page:
-    """A leaf that can leave memory. Reading a column brings it back.
+    """A leaf of rows that can be evicted to the page file. Reading a column loads it again.
 
     Attributes:
         columns: The rows, or None while they are only in the file.
@@ -76,7 +76,7 @@ class Page:
 
 
 class PagePool:
-    """The pages of all collections and forks of a machine.
+    """The memory budget and eviction order for the pages of all collections and forks of a machine.
 
     Attributes:
         limit: The bytes of memory for pages, of which `used` are taken.
@@ -100,7 +100,7 @@ class PagePool:
             raise self.file.error()
 
     def peek(self, page: Page) -> Columns:
-        """Return the rows of a page, and leave the pool as it is."""
+        """Return the rows of a page, reading them from the file if needed, without caching them."""
         return page.columns or _decode(self.file.read(page.extent))
 
     def load(self, page: Page) -> Columns:

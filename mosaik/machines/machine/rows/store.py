@@ -73,12 +73,12 @@ class Rows:
         return fork
 
     def value(self, name: str, default: Cell = None) -> Any:
-        """Return the cell of a head."""
+        """Return the single stored value with this name, or `default` if there is none."""
         head = self.heads.get(name)
         return default if head is None else head[1]
 
     def size_of(self, name: str) -> tuple[int, int]:
-        """Return the number of a head's rows and their approximate bytes, without reading them."""
+        """Return an attribute's number of rows and their approximate bytes, without reading them."""
         if (collection := self.collections.get(name)) is None:
             return 1, length_hint(self.value(name)) + _CELL_BYTES
         return collection.count, collection.length + 2 * _CELL_BYTES * collection.count

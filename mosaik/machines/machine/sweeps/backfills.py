@@ -20,7 +20,7 @@ _MAX_CALL_BYTES: Final = 64 << 10
 def new_backfill(
     definition: Definition, transaction: Transaction, call: bytes, then: bytes, bounds: Bounds
 ) -> Sweep:
-    """Return the sweep for two encoded calls, of which the second may be empty."""
+    """Return the `Sweep` for a backfill's encoded call and its ``then`` command, which may be empty."""
     name = name_in(call)
     if len(call) + len(then) > _MAX_CALL_BYTES:
         raise ConfigError(
@@ -47,7 +47,7 @@ def new_backfill(
 def visitor_of(
     definition: Definition, machine: Any, sweep: Sweep, call: Any
 ) -> Callable[[Any, Any], None]:
-    """Return what a backfill does to a key and a row, unless this code has given its name another use."""
+    """Return the function that a backfill runs per row. Raise if this code has redefined the backfill."""
     method = definition.commands[call.__class__].method
     if definition.backfill_sources.get(sweep.name) != sweep.source:
         raise CodecError(
@@ -61,7 +61,7 @@ def visitor_of(
 def complete_backfills(
     definition: Definition, machine: Any, transaction: Transaction, read: Callable[[bytes], Any]
 ) -> None:
-    """Run the backfills that a migration has started within it, because the next one relies on them."""
+    """Run a migration's backfills to their end at once, because the next migration relies on them."""
     timers = transaction.timers
     while timers is not None and (started := timers.first_staged_sweep()):
         timer, sweep = started
@@ -84,7 +84,7 @@ def _keys_to_visit(rows: Any, sweep: Sweep) -> list[Any]:
 
 
 def _run_sequel(definition: Definition, machine: Any, transaction: Transaction, call: Any) -> None:
-    """Run a command as its timer would, which discards a rejection."""
+    """Run a backfill's ``then`` command, and ignore a rejection, as a timer would."""
     handler = definition.commands[call.__class__]
     try:
         with InnerCall(transaction, handler.method.name, ()):

@@ -1,4 +1,4 @@
-"""The sweeps that a new spec starts and ends, and those for which it must wait."""
+"""Decide which sweeps a schema change starts and ends, and which must finish before it."""
 
 from collections.abc import Container, Iterable, Mapping
 
@@ -29,7 +29,7 @@ from mosaik.schema.spec import contents_of, structure_of
 def index_sweeps(
     rows: Rows, indexes: Mapping[str, DeclaredIndex], in_slices: Container[str]
 ) -> dict[str, Sweep]:
-    """Return a sweep for each of these indexes that has one already, or needs one, or is `in_slices`."""
+    """Return the running or new sweep of each unbuilt index that is large, or is in `in_slices`."""
     sweeps: dict[str, Sweep] = {}
     for name, index in indexes.items():
         source = index.definition.source
@@ -44,7 +44,7 @@ def index_sweeps(
 
 
 def deletion_sweep(rows: Rows, name: str) -> Sweep:
-    """Return the sweep that deletes the retired fields in an attribute. Later rows have none."""
+    """Return a sweep that deletes retired fields from an attribute's present rows."""
     collection = rows.collections[name]
     return Sweep(SweepKind.DELETION, name, name, collection.count, end=collection.end(-1))
 
@@ -81,7 +81,7 @@ def end_index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> list[C
 def awaited_sweep(
     definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> Sweep | None:
-    """Return a sweep that must end before one spec replaces another, a stopped one if there is any.
+    """Return a sweep that must end before the machine spec `new` replaces `old`, preferring a stuck one.
 
     A migration must not see half of a backfill, and a backfill may still need the values that a spec
     retires. One over a dict cannot go on over a table. Any spec could declare a field again whose
@@ -104,7 +104,7 @@ def awaited_sweep(
 def require_no_backfill_of_retired(
     definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> None:
-    """Refuse a spec that deletes values, if its own migration has started a backfill."""
+    """Refuse a schema that deletes values while a backfill from the same migration may need them."""
     for _, sweep in sweeps_in(rows):
         if sweep.kind is SweepKind.BACKFILL and (part := _retired_part(definition, old, new)):
             raise RowDoesNotFit(
@@ -114,7 +114,7 @@ def require_no_backfill_of_retired(
 
 
 def _retired_part(definition: Definition, old: MachineSpec, new: MachineSpec) -> str:
-    """Name a field or an attribute whose values the new spec deletes, or return ""."""
+    """Name a field or an attribute whose values the machine spec `new` deletes, or return ""."""
     if structure_of(old) == structure_of(new):
         return ""
     schema, drops = definition.row_schema(old), definition.drops(new.version)
@@ -129,7 +129,7 @@ def _retired_part(definition: Definition, old: MachineSpec, new: MachineSpec) ->
 
 
 def describe_lost_mark(definition: Definition, spec: MachineSpec, stored: Iterable[str]) -> str:
-    """Name a field that is being deleted, and that this code does not retire. Otherwise return "".
+    """Return a refusal if this code lacks `Retired` on a field that is still being deleted, or "".
 
     `stored` is the result of `MachineCode.stored_names`.
     """

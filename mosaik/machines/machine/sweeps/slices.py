@@ -48,7 +48,7 @@ _MAX_KEY_BYTES: Final = 128 << 20
 
 @dataclass(slots=True)
 class Pace:
-    """The seconds of a slice, and the rows that all further slices may visit. Only tests limit those."""
+    """How long a slice may take, and how many rows may still be visited. Only tests set `rows`."""
 
     seconds: float = SLICE_SECONDS
     rows: float = inf
@@ -78,7 +78,7 @@ class Slice:
 
     @property
     def rows(self) -> int:
-        """The number of rows that it has visited, but at least one."""
+        """The number of rows that this slice has visited, counted as at least one."""
         return max(self._count, 1)
 
     def _take(self, rows: Iterator[tuple[Any, Cell, Cell]]) -> Iterator[tuple[Any, Cell, Cell]]:
@@ -139,7 +139,7 @@ class Slice:
                 return
 
     def _table_rows(self, transaction: Transaction) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Search each row anew, because the method may add and remove some."""
+        """Yield a table's rows after the cursor, looking up each anew, since the backfill may change them."""
         name, start = self.sweep.source, self.sweep.start or None
         while row := next(transaction.elements(name).rows.after(self._cursor, start), None):
             yield row
@@ -161,7 +161,7 @@ class Slice:
     # -- the timer ----------------------------------------------------------------------------------
 
     def after_success(self, rows: Rows, now_ms: int) -> list[Change]:
-        """Return the changes that move the cursor. The rows have the effects of this slice."""
+        """Return the changes that advance the cursor and reset the timer. `rows` include this slice."""
         self._pace.rows -= self._count
         if find_timer(rows, self.timer.key) != self.timer:
             return []  # The backfill has cancelled itself.
@@ -181,12 +181,12 @@ class Slice:
         return staged.changes()
 
     def _shared_period_ms(self, rows: Rows) -> int:
-        """Timers fire in order, so any other would wait for a slice of each sweep that is overdue."""
+        """Return the delay before the next slice, stretched so that sweeps cannot starve other timers."""
         used = min((time.perf_counter() - self._started) / self._pace.seconds, 1)
         return int(PERIOD_MS * max(used * len(_running_kinds(rows)), 1))
 
     def _next_limit(self) -> int:
-        """Saving may cost more than the visits, so go by the time of the whole slice.
+        """Return the row limit for the next slice, scaled by the time that this whole slice took.
 
         That is CPU time. On a busy host, slices would otherwise shrink until their commits cost the most.
         """
@@ -195,7 +195,7 @@ class Slice:
         return int(min(2 * self.sweep.limit, max(fitting, FIRST_LIMIT), _MAX_LIMIT))
 
     def is_passing(self, rows: Rows, error: BaseException) -> bool:
-        """Return True if an error may go away with fewer rows, or once an index is built."""
+        """Return True if an error may go away with fewer rows, or once a running index build ends."""
         may_need_index = self.sweep.kind is SweepKind.BACKFILL and isinstance(
             error, AdditionNotInForce
         )

@@ -66,7 +66,7 @@ def own_key(kind: SweepKind, name: str) -> str:
 
 
 def needs_slices(rows: Rows, name: str) -> bool:
-    """Return True if commands should not wait for a visit to all rows of an attribute."""
+    """Return True if an attribute is so large that its rows must be visited by a sweep."""
     count, size = rows.size_of(name)
     return name in rows.collections and (count > _SMALL_ROWS or size > _SMALL_BYTES)
 
@@ -92,7 +92,7 @@ def sweeps_in(rows: Rows) -> Iterator[tuple[str, Sweep]]:
 
 
 def sweep_changes(rows: Rows, staged: Mapping[str, Sweep | None]) -> list[Change]:
-    """Return the changes that store some sweeps by key. None removes one, if there is any."""
+    """Return the row changes that store sweeps by key. A value of None removes that sweep."""
     changes: list[Change] = []
     count = count_sweeps(rows)
     for key, sweep in staged.items():

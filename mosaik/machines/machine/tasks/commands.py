@@ -35,15 +35,15 @@ class TaskCommand(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,
 ):
-    """A command that runs no code of the application."""
+    """An internal command that changes the state of tasks, and runs no code of the application."""
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
-        """Change the rows for an entry with this term and log time, and count the tasks concerned."""
+        """Apply this command at a term and log time, and return the number of tasks that it changed."""
         raise NotImplementedError
 
 
 class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
-    """The leader of `term` ends the runs of earlier leaders, and records its code's `periods`."""
+    """A new leader ends the runs of earlier leaders, and stores the `periods` of its periodic tasks."""
 
     term: int
     is_handover: bool
@@ -80,7 +80,7 @@ class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
 
 
 class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
-    """A run has returned. `Runner.run` runs the encoded `command` in the same entry, if there is one.
+    """Reports that a task has returned. The `command` that it returned, if any, runs in the same entry.
 
     If the task has a `final_error`, its `on_failure` gives the command.
     """
@@ -98,7 +98,7 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
         return 1
 
     def revert(self, store: TaskStore, cause: BaseException, site: ErrorSite, now_ms: int) -> None:
-        """Take back `apply`, because the command has failed, and keep the command.
+        """Undo `apply` because the returned command has failed, and store that command for a retry.
 
         If it needs only the end of a rollout, the run stays, and its leader proposes the outcome again.
         """
@@ -148,7 +148,7 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
 
 
 class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
-    """A leader gives up a run, because it is closing, or the run's process needs another release.
+    """Returns a run to the queue, because its leader is closing or its code files have changed.
 
     `is_in_doubt` is False if the function was not called.
     """
@@ -235,7 +235,7 @@ class EraseErrors(TaskCommand, frozen=True, tag="@erase_task_errors"):
 
 
 class ReleaseTasks(TaskCommand, frozen=True, tag="@release_tasks"):
-    """An operator ends the hold after a restore. The result is 1 if there was one."""
+    """An operator lets tasks start again after a restore. The result is 1 if they were suspended."""
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         was_held = store.is_held

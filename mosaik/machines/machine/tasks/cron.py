@@ -19,7 +19,7 @@ class Cron(msgspec.Struct, frozen=True, array_like=True):
     timezone: str
 
     def next_after(self, time_ms: int) -> int:
-        """Return the first instant after a log time."""
+        """Return the first scheduled time after a log time, both in Unix milliseconds."""
         start = datetime.fromtimestamp(time_ms // 1000, ZoneInfo(self.timezone))
         instants = (round(each.timestamp()) * 1000 for each in CronSim(self.expression, start))
         # In the hour that autumn repeats, cronsim's first results can lie in the past.
@@ -27,7 +27,7 @@ class Cron(msgspec.Struct, frozen=True, array_like=True):
 
 
 def check_cron(expression: object, timezone: object) -> Cron:
-    """Return a schedule that has instants, or raise `ConfigError`."""
+    """Return a `Cron`, or raise `ConfigError` if the expression or zone is invalid or never matches."""
     zone = str(timezone)
     try:
         ZoneInfo(zone)

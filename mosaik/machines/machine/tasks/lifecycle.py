@@ -152,7 +152,7 @@ def _mark_replaced(store: TaskStore, request: Enqueue) -> None:
 
 
 def _append(store: TaskStore, task: TaskState, call: bytes) -> TaskState:
-    """Add a task behind all others."""
+    """Add a task at the end of the order. It is blocked if its queue already has a task."""
     is_blocked = task.queue is not None and store.head_of(task.queue) is not None
     phase = Phase.BLOCKED if is_blocked else Phase.READY
     task = msgspec.structs.replace(task, position=store.next_position, phase=phase)
@@ -172,7 +172,7 @@ def _advance_queue(store: TaskStore, queue: str | None) -> None:
 def next_start(
     store: TaskStore, slots: Mapping[str, int], now_ms: int
 ) -> tuple[int, TaskState] | None:
-    """Return the task that starts next if no run ends, and from when.
+    """Return the log time at which the next task can start, and that task, or None.
 
     `slots` says how many tasks of each name may run at once. Any other name waits.
     """
@@ -230,7 +230,7 @@ def start_next(store: TaskStore, slots: Mapping[str, int], term: int, now_ms: in
 
 
 def find_run(store: TaskStore, id: str, run: int) -> TaskState | None:
-    """Return a task, unless this run of it has ended or was replaced."""
+    """Return the task with this id if the run with this number is still in progress, or else None."""
     task = store.find(id)
     return task if task is not None and task.is_running and task.runs == run else None
 
@@ -238,7 +238,7 @@ def find_run(store: TaskStore, id: str, run: int) -> TaskState | None:
 def finish(
     store: TaskStore, task: TaskState, now_ms: int, error: str = "", site: ErrorSite | None = None
 ) -> None:
-    """Remove a task. The next occurrence of a periodic one shows the `error`."""
+    """Remove a finished task and unblock its queue. A periodic one is enqueued again, with `error`."""
     store.remove(task)
     _advance_queue(store, task.queue)
     _add_next_occurrence(store, task, now_ms, error, site)
@@ -290,7 +290,11 @@ def _give_up(
     failures: int,
     lost_runs: int,
 ) -> None:
-    """Set a task aside, unless it keeps no command, and its next period or a later task replaces it."""
+    """Stop retrying a task.
+
+    It stays as failed, unless its next period or a later task replaces it. A task with a returned command
+    that is not yet applied always stays.
+    """
     if not task.has_returned:
         error += _IN_DOUBT if task.is_in_doubt else ""
         failed = msgspec.structs.replace(task, error=error, site=site, failures=failures)
@@ -321,7 +325,7 @@ def _pause_schedule_if_full(store: TaskStore, name: str) -> None:
 
 
 def keep_failure(store: TaskStore, failure: FinalFailure, reason: str, now_ms: int) -> None:
-    """Keep a task whose `on_failure` has failed for a `reason`, even if the entry has removed that task."""
+    """Keep a task as failed because its `on_failure` has failed, restoring the task if it was removed."""
     task, call = failure
     final_error = failure.error
     reason = reason[: MAX_ERROR // 5 if store.size <= MAX_SCHEDULED_BYTES else _MAX_ERROR_WHEN_FULL]
@@ -356,7 +360,7 @@ def keep_command(store: TaskStore, task: TaskState, command: bytes) -> TaskState
 def interrupt(
     store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool, is_in_doubt: bool = True
 ) -> None:
-    """End a run whose leader is gone, or has given it up. Unless `is_in_doubt`, it has had no effect."""
+    """End a run whose leader has gone or given it up. `is_in_doubt` means it may have had an effect."""
     lost_runs = task.lost_runs + is_lost
     task = msgspec.structs.replace(
         task,
@@ -396,14 +400,14 @@ def extend_lease(store: TaskStore, term: int, expiry_ms: int) -> bool:
 
 
 def note_company(store: TaskStore) -> None:
-    """Before runs are interrupted, record that another function has run beside a lone suspect."""
+    """Note that other tasks ran beside the task suspected of a crash, so it may not be the cause."""
     suspect = store.running_suspect()
     if suspect is not None and store.count_running() > store.count_running(suspect.name):
         store.update(suspect, has_company=True)
 
 
 def cancel(store: TaskStore, task: TaskState, now_ms: int) -> None:
-    """Remove a task, or ask its run to stop. That keeps its slot and its queue until it has."""
+    """Remove a task, or ask it to stop if it is running. It keeps its slot and queue until it stops."""
     if task.is_running:
         store.update(task, phase=Phase.CANCELLING)
     else:
@@ -411,7 +415,7 @@ def cancel(store: TaskStore, task: TaskState, now_ms: int) -> None:
 
 
 def retry(store: TaskStore, task: TaskState, now_ms: int) -> None:
-    """Give a failed task all its attempts again. It has left its queue, so it goes to the end."""
+    """Enqueue a failed task again, at the end of its queue and with all its attempts."""
     call, command = store.call_of(task), store.command_of(task)
     store.remove(task)
     fresh = msgspec.structs.replace(
@@ -435,7 +439,7 @@ def erase_error(store: TaskStore, task: TaskState) -> None:
 
 
 def hold(store: TaskStore, now_ms: int) -> None:
-    """Start nothing until an operator allows it, because these rows come from another cluster."""
+    """Suspend all tasks until an operator releases them, because the state came from another cluster."""
     store.set_held(is_held=True)
     for task in [*store.running()]:
         interrupt(store, task, now_ms, is_lost=False)
@@ -447,7 +451,7 @@ def hold(store: TaskStore, now_ms: int) -> None:
 def changed_periods(
     store: TaskStore, periods: Mapping[str, int | Cron | None]
 ) -> dict[str, int | Cron]:
-    """Return the periods that the rows lack. It is 0 for a task that is no longer periodic.
+    """Return the periods that differ from the stored ones. 0 means that a task is no longer periodic.
 
     `periods` has every task in force, with None for one that the leader's code lacks.
     """
@@ -457,7 +461,7 @@ def changed_periods(
 
 
 def set_periods(store: TaskStore, periods: Mapping[str, int | Cron], now_ms: int) -> None:
-    """Apply a result of `changed_periods`."""
+    """Add, update or remove the next occurrence of each periodic task in `changed_periods`."""
     occurrences = {task.name: task for task in store.periodic()}
     for name, period in periods.items():
         task = occurrences.get(name)

@@ -33,6 +33,6 @@ class Retry(Exception):
 
 
 def with_jitter(delay_ms: int, task: TaskState) -> int:
-    """Spread the retries of tasks that have failed together. A simulation can reproduce the result."""
+    """Add jitter to a retry delay. It is seeded by the task, so that a simulation can reproduce it."""
     share = Random(f"{task.position} {task.due_ms}").uniform(0, _JITTER)  # noqa: S311 - it is no secret
     return ceil(delay_ms * (1 + share))

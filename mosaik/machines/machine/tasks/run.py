@@ -78,7 +78,7 @@ class TaskRun:
 
 
 def with_group(run: TaskRun, group: Any) -> TaskRun:
-    """Return a copy of a run with another group. With None, it can go to another process."""
+    """Return a copy of a run with another group. A copy with None can be sent to another process."""
     return TaskRun(run.id, run.attempt, group, run.scheduled_at)
 
 
@@ -97,7 +97,7 @@ class LiveRun(TaskRun):
 
 
 class ThreadGroup:
-    """The group of a task that is a plain function. Its methods block."""
+    """A blocking facade of the group, for a task that is a plain function and runs on a thread."""
 
     def __init__(self, group: Group[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
         self._group = group
@@ -109,7 +109,7 @@ class ThreadGroup:
         return self._group.node_name
 
     def query(self, query: Query[T], consistency: Consistency | None = None) -> T:
-        """Do `mosaik.Group.query`."""
+        """Run a query as `mosaik.Group.query` does, and block until it returns."""
         options = () if consistency is None else (consistency,)
         return self._wait(lambda: self._group.query(query, *options))
 
@@ -120,7 +120,11 @@ class ThreadGroup:
         timeout: Seconds | None = None,
         idempotency_key: IdempotencyKey | None = None,
     ) -> Applied[T]:
-        """Do `mosaik.Group.execute`. Unlike a returned command, it is applied once in every run."""
+        """Execute a command, and block until it is applied.
+
+        Each run of the task executes it again. Only a command that the task returns is applied exactly
+        once.
+        """
         return self._wait(
             lambda: self._group.execute(command, timeout=timeout, idempotency_key=idempotency_key)
         )

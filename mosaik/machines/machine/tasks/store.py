@@ -166,7 +166,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def owes_command(self) -> bool:
-        """True if the function gets no further run, and the machine has yet to learn how it has ended."""
+        """True if the function is finished for good, but its result or `on_failure` is not yet applied."""
         return self.has_returned or bool(self.final_error)
 
     @property
@@ -195,7 +195,10 @@ def _text(text: str) -> bytes:
 
 
 def _index_rows(task: TaskState | None) -> dict[bytes, int]:
-    """Return a task's sort keys in the index, with the values there. Their key is its id."""
+    """Return the rows that a task has in the task index, as a map from sort key to value.
+
+    The key of each such row is the task's id.
+    """
     if task is None:
         return {}
     name = _text(task.name)
@@ -232,7 +235,7 @@ def has_had_tasks(rows: Rows) -> bool:
 
 
 def change_stamp(rows: Rows) -> object:
-    """Return a value that stays equal only while no task, pause or hold changes. It reads no row."""
+    """Return a token that compares equal as long as no task, pause or suspension has changed."""
     states = rows.collections.get(STATES, _NO_ROWS)
     paused = rows.collections.get(_PAUSED, _NO_ROWS)
     return ref(states), states.writes, paused.writes, _HELD in rows.heads
@@ -267,7 +270,7 @@ class TaskStore:
 
     @property
     def size(self) -> int:
-        """The bytes that count towards the limit."""
+        """The bytes that the tasks count towards their size limit."""
         cells = self._collection(STATES).length + self._collection(CALLS).length
         return cells + self._collection(_COMMANDS).length + _OVERHEAD * self.count
 
@@ -305,12 +308,12 @@ class TaskStore:
         return bytes(row[1])
 
     def command_of(self, task: TaskState) -> bytes:
-        """Return the command that a task `has_returned`, or no bytes."""
+        """Return the stored command that a task's function has returned, or b"" if there is none."""
         row: Any = self._collection(_COMMANDS).get(task.position)
         return b"" if row is None else bytes(row[1])
 
     def kept_commands(self) -> Iterator[tuple[TaskState, bytes]]:
-        """Yield each task that `has_returned`, with its command."""
+        """Yield each task whose returned command is still waiting to be applied, with that command."""
         for positions, _, commands in self._collection(_COMMANDS).scan():
             for position, command in zip(positions, commands, strict=True):
                 yield next(self.all(position)), bytes(command)
@@ -333,7 +336,7 @@ class TaskStore:
         return self._collection(_INDEX).count_between(prefix, prefix + _BEYOND)
 
     def earliest_ready(self, *, suspect: bool) -> Iterator[TaskState]:
-        """Yield each name's first ready task among the suspects or the others, in the order of due times."""
+        """Yield the first ready task of each function, by due time. `suspect` selects the crash suspects."""
         part, start = _SUSPECT_READY if suspect else _READY, b""
         firsts: list[tuple[bytes, str]] = []
         while columns := next(self._scan(part, start), None):
@@ -353,7 +356,7 @@ class TaskStore:
         return self._under(_RUNNING)
 
     def run_stamps(self) -> dict[str, int]:
-        """Return a number for the id of each running task, which a new run or a cancellation changes."""
+        """Map each running task's id to a number that changes with each new run or cancellation."""
         stamps: dict[str, int] = {}
         for _, ids, values in self._scan(_RUNNING):
             stamps.update(zip(ids, values, strict=True))
@@ -381,7 +384,7 @@ class TaskStore:
         return next(self.in_queue(queue), None)
 
     def with_key(self, name: str, key: str, *, started: bool) -> list[TaskState]:
-        """Return the tasks with a key that have had a run, or the others. None is failed or replaced."""
+        """Return a function's live tasks with this key: those that have `started`, or the others."""
         part = _KEY_STARTED if started else _KEY_UNSTARTED
         return [*self._under(part + _text(name) + _text(key))]
 
@@ -406,7 +409,7 @@ class TaskStore:
         return new
 
     def keep_command(self, task: TaskState, command: bytes) -> TaskState:
-        """Store the command that a task has returned. Its failures are counted anew."""
+        """Store the command that a task has returned, and reset the task's count of failures."""
         self._put(_COMMANDS, task.position, None, command)
         return self.update(task, has_returned=True, failures=0)
 

@@ -1,1 +1,1 @@
-"""What a command or query sees in place of a dict, set, deque or `Table` that has a row per element."""
+"""Views that let a command use stored rows as if they were a dict, set, deque or `Table`."""

@@ -68,7 +68,7 @@ class Access:
         return find_header(self.rows, name)
 
     def decode(self, cell: Cell, where: str, shared: bool, among: int = 1) -> Any:
-        """Return a cell's value. With `shared`, an immutable one may be that of other readers.
+        """Decode a cell. With `shared`, an immutable value may come from the cache, or be added to it.
 
         `among` is that of `CellCodec.decode`.
         """
@@ -91,7 +91,7 @@ class Access:
     def save(
         self, value: Any, old: Cell, path: str, owner: tuple[Callable[[Any], str], Any]
     ) -> Cell:
-        """Return the cell of a row's value, which is `old` itself unless the value has changed."""
+        """Encode a row's value. Return the cell `old` itself if the value has not changed."""
         self.check()
         codec = self.codec
         cell, headers, objects = codec.encode(value, path, self.check)
@@ -110,7 +110,10 @@ class Access:
         return cell
 
     def claim(self, identity: int, owner: tuple[Callable[[Any], str], Any]) -> None:
-        """Record that an object is in a row. An owner is a function and the argument that names the row."""
+        """Note that an object belongs to a row, and raise `CodecError` if another row has it too.
+
+        An `owner` is a function and an argument, which together name the row in the error.
+        """
         first = self._owners.setdefault(identity, owner)
         if first is not owner:
             raise CodecError(
@@ -120,7 +123,7 @@ class Access:
             )
 
     def require_nothing_lost(self) -> None:
-        """Raise if the rows would lack a write, or hold one that had to be undone."""
+        """Raise if a write could not be saved or undone, or another thread has modified its copy of state."""
         if self.failure is not None:
             raise self.failure
         for (where, _), (_, states) in self.lent.copy().items():
@@ -128,12 +131,12 @@ class Access:
                 raise written_by_thread(f"modified its copy of {where}")
 
     def require_sound_verdict(self, rejection: Exception) -> None:
-        """Raise the `failure`, unless this rejection caused it and has only been passed on since."""
+        """Raise any pending `failure` instead of accepting a rejection, unless that rejection caused it."""
         if self.failure is not None and self.failure.__cause__ is not rejection:
             raise self.failure
 
     def release_claims(self) -> None:
-        """Forget what `claim` has recorded."""
+        """Forget which row each object belongs to."""
         self._owners.clear()
 
 

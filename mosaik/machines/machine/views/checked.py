@@ -9,7 +9,7 @@ from mosaik.machines.machine.views.elements import KEYS, VALUES, Elements
 
 
 class CheckedElements(Elements):
-    """Passes each key and value to `require_fit` before the application gets it.
+    """`Elements` that check each key and value with `require_fit` before the application sees it.
 
     `require_fit` takes a row in which the cell that is not being read is `UNSAVED`. So a command can still
     replace or delete a row that does not fit.

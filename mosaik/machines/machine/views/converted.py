@@ -1,4 +1,4 @@
-"""The rows of a container whose types this code converts, until those are recorded; see `Converter`."""
+"""Views of a container whose type this code has changed, while the rows still have the old type."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -13,7 +13,7 @@ from mosaik.state_machine.values.table import Table, set_key_type
 
 
 class ConvertedElements(CheckedElements):
-    """Passes the cell of each key and value through a function before it is decoded."""
+    """`Elements` that convert each key and value cell to this code's type before decoding it."""
 
     __slots__ = ("convert_key", "convert_value")
 

@@ -163,7 +163,10 @@ class TableView(_MappingView, Table[Any, Any]):
         return self._elements.key_type
 
     def _find(self, key: Any) -> Any:
-        """A stored key is found as it is, even if it has an earlier type, so that code can remove it."""
+        """Return a key's sort key, or None.
+
+        The key is tried unconverted first, so that code can remove a stored key of an earlier type.
+        """
         sort_key, key_type = ContainerView._find(self, key), self._elements.key_type
         if sort_key is not None or key_type is None or key.__class__ in key_type.exact:
             return sort_key
@@ -203,7 +206,7 @@ class TableView(_MappingView, Table[Any, Any]):
 
 
 def _identity(key: Any) -> Cell:
-    """Return what the index has for a key, and for all keys that equal it."""
+    """Return the value under which the key index files a key. Equal keys give the same value."""
     plain = key
     if isinstance(key, str):
         plain = key if type(key) is str else str.__str__(key)

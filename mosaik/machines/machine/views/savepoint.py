@@ -31,13 +31,13 @@ class Savepoint:
         self._seen: Final[dict[int, Any]] = {}
 
     def watch(self, value: Any) -> None:
-        """Remember the objects in a value that the command is about to get."""
+        """Snapshot the mutable objects in a value before the inner command gets it, for `undo`."""
         for state in states_within(value, self._seen, self._views):
             self._check()
             self.steps.append(state.restore)
 
     def undo(self) -> None:
-        """Run all steps. If any cannot restore its object, raise the first such error at the end."""
+        """Run the undo steps in reverse. If any fails, finish the others and raise the first error."""
         problem: Exception | None = None
         while self.steps:
             try:

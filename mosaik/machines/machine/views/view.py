@@ -35,7 +35,7 @@ _BINARY_OP: Final = dis.opmap["BINARY_OP"]
 
 
 def add_remedy(error: Exception) -> None:
-    """Extend the message of a `TypeError` with which a function refused a view."""
+    """Add advice to a `TypeError` that a library raised because it was given a view of rows."""
     if type(error) is TypeError and _COMPLAINT.search(text := text_of(error)):
         error.args = (f"{text}. This attribute of a Machine is a view of rows; pass its copy()",)
 
@@ -46,7 +46,7 @@ def real(value: Any) -> Any:
 
 
 def on_copy(operation: Callable[[Any, Any], Any]) -> Any:
-    """Return a method that applies a binary operator to real containers."""
+    """Return a method that applies a binary operator to real copies of the view and its operand."""
 
     def method(self: Any, other: Any) -> Any:
         return operation(self.copy(), real(other))
@@ -164,5 +164,5 @@ def view_of(cls: type[ContainerView], elements: Elements) -> Any:
 
 
 def elements_of(view: ContainerView) -> Elements:
-    """Return a view's rows. As an attribute, the name would hide `Counter.elements`."""
+    """Return a view's `Elements`. It is a function because a method would hide `Counter.elements`."""
     return view._elements  # pyright: ignore[reportPrivateUsage]

@@ -1,4 +1,4 @@
-"""`Alarm`, with which the leader of a `Machine` proposes the timers and tasks that are due."""
+"""`Alarm`: proposes the commands that fire timers and start tasks, when they are due."""
 
 import asyncio
 from collections.abc import Iterable
@@ -26,11 +26,11 @@ class Alarm:
 
     @property
     def is_ringing(self) -> bool:
-        """True until the commands of the last round have their outcomes."""
+        """True while the commands that were proposed last are still waiting for their outcomes."""
         return self._round is not None and not self._round.done()
 
     def poll(self, cause: object, delay_ms: int, now: float, commands: Iterable[object]) -> None:
-        """Start a round of ``commands`` if ``cause`` is due at the loop time ``now``, or schedule a turn."""
+        """Propose ``commands`` if they are due, or else ask for a turn of the driver at their due time."""
         if self.is_ringing:
             return
         at = now + delay_ms / 1000

@@ -1,4 +1,4 @@
-"""The evaluator: commands, the next log position and the time go in, and entries with effects come out.
+"""`Evaluator`: runs the leader's queued commands, and turns their effects into log entries.
 
 Theory of operation
 -------------------
@@ -149,7 +149,7 @@ class Evaluator:
 
     @property
     def has_forwarded(self) -> bool:
-        """True if another member is waiting for this one."""
+        """True if the queue has commands that another member has forwarded."""
         return any(batch.is_forwarded for batch in self._queue)
 
     @property
@@ -160,7 +160,7 @@ class Evaluator:
     # -- inputs -------------------------------------------------------------------------------------
 
     def follow(self, view: View | None) -> None:
-        """Give up on everything if this node's term as the leader has ended."""
+        """Refuse the queue and drop all work in progress if this node's term as the leader has ended."""
         office = (view.cluster_id, view.term) if view is not None and view.is_leader else None
         if office != self._office:
             self._office = office
@@ -169,7 +169,7 @@ class Evaluator:
             self._refuse_queue("this replica is not the leader")
 
     def drop_tip(self) -> None:
-        """Discard all that was derived from the applied state."""
+        """Discard the leader's working copy of the state, and cancel any running migration."""
         if self._migration is not None:
             self._migration.cancel()
         self._migration = None
@@ -206,7 +206,10 @@ class Evaluator:
     def step(
         self, position: Position | None, now: float, settings: ConsensusConfig
     ) -> Proposal | None:
-        """Work for one slice. Raise `ApplyError` if a hook fails at the start of a cluster."""
+        """Run queued work for one time slice, and return the entries to append, if any.
+
+        Raise `ApplyError` if a hook fails at the start of a cluster.
+        """
         self._waited_at = None
         if self._queued_bytes > _MAX_QUEUED_BYTES:
             self._refuse_queue("the leader is overloaded")
@@ -226,7 +229,7 @@ class Evaluator:
         return proposal
 
     def _has_served(self) -> bool:
-        """Return True if the core has given a position in this term, so that lacking one is no delay."""
+        """Return True if this leader has already evaluated commands or a migration in this term."""
         return self._tip is not None or self._migration is not None
 
     def _must_wait(self, position: Position) -> bool:
@@ -338,6 +341,6 @@ def _is_next(index: int, position: Position) -> bool:
 
 
 def _end_group(error: ApplyError) -> None:
-    """A cluster that has just begun has no earlier state to go on with."""
+    """Stop the group with `ApplyError`, since a new cluster has no earlier state to fall back on."""
     message = f"{error}. Fix it on every node and restart them. The log is intact."
     raise ApplyError(message, index=error.index) from error.__cause__

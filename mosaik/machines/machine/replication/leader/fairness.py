@@ -1,4 +1,4 @@
-"""When a caller's slow commands must let those of other callers pass. This affects speed only.
+"""Defer one caller's slow commands so that those of other callers can run. This affects speed only.
 
 The leader cannot reorder its queue, because a member sends the commands of all its clients in one order.
 But it can defer a command; see `mosaik.groups.runtime.machine.versions.deferral`. The session table then
@@ -18,7 +18,7 @@ _TURN: Final = 0.05
 
 
 class Fairness:
-    """The time that each session has taken since the queue was last empty.
+    """Tracks the time that each session's slow commands have taken since the queue was last empty.
 
     ``queued`` yields the payloads in the queue.
     """
@@ -31,7 +31,7 @@ class Fairness:
         self.seconds[session] = self.seconds.get(session, 0.0) + seconds
 
     def must_defer(self, session: int) -> bool:
-        """Return True if the next command of a session must not run now. That starts its next turn."""
+        """Return True if a session has used up its time while others wait, and reset its time."""
         if self.seconds.get(session, 0.0) < _TURN:
             return False
         del self.seconds[session]

@@ -1,4 +1,4 @@
-"""When the leader waits for the commands of other members and of clients. This affects speed only.
+"""Delay the leader briefly, so that concurrent callers share one round of replication.
 
 A round of replication costs every member nearly the same for one command as for several. If each member or
 client has one caller, their commands overlap but arrive apart, and each would get its own round. So the
@@ -42,7 +42,7 @@ class Gathering:
         self._resting_until = -inf
 
     def expect(self, commands: int, commit_seconds: float, now: float) -> None:
-        """Note how many commands overlap, now that one from another process is proposed."""
+        """Set how many concurrent commands to wait for, after one from another process was proposed."""
         if now >= self._resting_until:
             self._expected = commands
             limit = min(_MAX_WAIT_COMMITS * commit_seconds, MAX_WAIT)
@@ -50,7 +50,7 @@ class Gathering:
             self._expected_until = now + EXPECTED_FOR
 
     def expect_more(self, commands: int) -> None:
-        """Note how many commands overlap during a wait.
+        """Raise the number of commands to wait for, if more have overlapped during the wait.
 
         Otherwise three callers could settle in pairs, and one of them would always wait a whole round.
         """

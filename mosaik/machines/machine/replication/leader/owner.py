@@ -131,7 +131,10 @@ class MachineLeader:
         return Submit(token, proposal.payloads, proposal.kind, proposal.is_forwarded, position)
 
     def _resign_for_ready_member(self, term: int) -> None:
-        """Hand over once another member has work. After a restart of all, they are restoring too."""
+        """While this node rebuilds its state, resign once another member forwards a command.
+
+        Resigning earlier would not help: after a restart of all members, the others are restoring too.
+        """
         if term != self._resigned_term and self.evaluator.has_forwarded:
             self._resigned_term = term
             self._port.resign()
@@ -202,7 +205,7 @@ class MachineLeader:
 
 
 def _overlap(view: View, queued: int) -> int:
-    """Return how many commands are unfinished at once, but at most one for each voter."""
+    """Return the number of queued and uncommitted commands, capped at the number of voters."""
     return min(view.last_index - view.commit_index + queued, len(view.configuration.voters))
 
 

@@ -1,4 +1,4 @@
-"""`Readiness`: what the leader does and waits for before a spec, while commands go on."""
+"""`Readiness`: checks rows and awaits sweeps before a schema change, while commands keep running."""
 
 import asyncio
 import time
@@ -17,7 +17,7 @@ from mosaik.primitives.machine_spec import MachineSpec
 
 
 class Readiness:
-    """Runs the check of the rows for the next spec on the event loop, at the pace of a sweep."""
+    """Runs the `RowCheck` for the next schema on the event loop, in slices as short as a sweep's."""
 
     def __init__(self, port: CorePort, runner: Runner, applier: Applier) -> None:
         self._port = port
@@ -29,11 +29,11 @@ class Readiness:
 
     @property
     def finished_check(self) -> RowCheck | None:
-        """The check for the last spec, if `prepare_for` has found no obstacle."""
+        """The `RowCheck` that `prepare_for` has started, or None while it is still running."""
         return None if self._next_slice else self._check
 
     def prepare_for(self, spec: MachineSpec) -> Obstacle | None:
-        """See `Leader.prepare_for`."""
+        """Start or continue the work before a new machine spec, and return what still blocks it, if any."""
         runner = self._runner
         if sweep := awaited_sweep(runner.definition, runner.rows, runner.spec, spec):
             self.cancel()
@@ -71,7 +71,7 @@ class Readiness:
             self._port.wake()
 
     def reports(self) -> list[SweepReport]:
-        """See `Leader.sweeps`."""
+        """Return the progress of each sweep and of the row check, for the status."""
         reports = [self._report(sweep) for _, sweep in sweeps_in(self._runner.rows)]
         if (check := self._check) is not None and self._next_slice is not None:
             reports.append(SweepReport(kind="check", name="", done=check.done, total=check.total))

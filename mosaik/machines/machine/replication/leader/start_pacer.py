@@ -23,7 +23,7 @@ class StartPacer:
         self._began = 0.0
 
     async def wait_for_turn(self) -> None:
-        """Return when the caller may run up to its next suspension."""
+        """Wait until the caller may start its function without exceeding the event loop's time slice."""
         async with self._awake:
             while not self._is_between_slices.is_set():
                 if self._loop.time() < self._began + _SLICE:

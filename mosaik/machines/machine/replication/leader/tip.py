@@ -105,7 +105,7 @@ class Tip(Executor):
     def evaluate(
         self, payloads: list[bytes], position: Position, election_timeout: float
     ) -> Sequence[bytes]:
-        """Run the first commands for one slice, and return their entries. Those must be appended."""
+        """Run queued commands for one time slice. Return their log entries, which must then be appended."""
         self._refork_if_due()
         self._budget = Budget(election_timeout)  # Less than a slice precedes the last command.
         self._election_timeout = election_timeout
@@ -237,7 +237,10 @@ class Tip(Executor):
         self._runner.report_size("command", command, len(payload) / MAX_COMMAND_BYTES, values)
 
     def _run_pack(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
-        """Run a pack, or none of its calls if it has stalled before or the store lists the commands."""
+        """Run the calls of a pack, or none of them, which makes the importer send each on its own.
+
+        None runs if the pack has stalled before, or if the store decodes each command.
+        """
         started = time.perf_counter()
         calls: list[bytes] = []
         if number not in self._slow and not self._applier.decoders.are_used:
@@ -250,7 +253,7 @@ class Tip(Executor):
         return evaluated
 
     def _admit(self, call: bytes) -> object:
-        """Decode a call of a pack, or raise what refuses it."""
+        """Decode one call of a pack, or raise the error for which it must not run."""
         if is_too_deep(call):  # The member that received the pack has not looked into it.
             raise CodecError("the call is nested too deeply for the other replicas")
         command = self._runner.commands.admit(call)
@@ -261,7 +264,7 @@ class Tip(Executor):
         return command
 
     def _finish_run(self, identity: Hashable, started: float) -> None:
-        """Raise if a page was unreadable, and remember a command that must not run here again."""
+        """Raise if a page of rows was unreadable. Remember a command that stalled, to refuse its retry."""
         if self._pool is not None:
             self._pool.require_intact()
         has_stalled = time.perf_counter() - started > self._election_timeout / 2
@@ -269,7 +272,7 @@ class Tip(Executor):
             self._remember_slow(identity)
 
     def _hindrance(self, command: object, error: BaseException) -> Hindrance | None:
-        """Return why a command has failed, if a deployment is the cause and the call is not new."""
+        """Return a `Hindrance` if a command that is not new has failed only because of a deployment."""
         if isinstance(command, InternalCommand):  # Its failure schedules its next attempt.
             return None
         if isinstance(error, CodecError) and isinstance(error.__cause__, RowDoesNotFit):
@@ -277,7 +280,7 @@ class Tip(Executor):
         return lacking_addition(self._applier, command, error)
 
     def _identity(self, command: object, number: Hashable) -> Hashable:
-        """Return what a retry has in common with this command, or None if nothing retries it."""
+        """Return the key by which a retry of this command is recognized, or None if none can come."""
         if type(command) is FireTimer:
             # A failure changes the due time, so the timer's next attempt runs.
             timer = self._draft.timer(command.key)

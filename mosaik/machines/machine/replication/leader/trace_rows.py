@@ -42,7 +42,7 @@ def _row(rows: Rows, name: str, sort_key: object) -> tuple[Any, Any]:
 
 
 def stored_cause(rows: Rows, name: str, sort_key: object) -> Cause:
-    """Return the cause of the timer or task at a sort key. Its context is empty if it is not traced."""
+    """Return the stored trace context of a timer or task. The context is empty if it is not traced."""
     key, value = _row(rows, name, sort_key)
     if key is None or key != _row(rows, _OWNERS[name][0], sort_key)[0]:
         return Cause()
@@ -52,7 +52,7 @@ def stored_cause(rows: Rows, name: str, sort_key: object) -> Cause:
 def trace_changes(
     rows: Rows, name: str, applied: Sequence[Change], cause_of: Callable[[str], Cause]
 ) -> list[Change]:
-    """Return the changes of a collection that follow from those of a command, which ``rows`` include.
+    """Return the changes to a collection of trace contexts, given a command's changes to its owners.
 
     ``cause_of`` gets the key of a new timer, or the id of a new task.
     """

@@ -48,7 +48,7 @@ def run_traced(
     context: ApplyContext,
     number: Hashable,
 ) -> Evaluated:
-    """Call ``run``, which advances ``rows``, in the command's trace. ``room`` is for payload and effects."""
+    """Call ``run`` inside the command's span, and store the trace contexts of its timers and tasks."""
     name, cause = "", Cause()
     with suppress(msgspec.DecodeError, RecursionError):  # `run` judges the payload.
         name, cause = _find_cause(table, rows, payload, context.time_ms, number)
@@ -67,7 +67,7 @@ def run_traced(
 def _find_cause(
     table: TraceTable, rows: Rows, payload: bytes, now_ms: int, number: Hashable
 ) -> tuple[str, Cause]:
-    """Return the name and the cause of a command's span. A proposal that will do nothing has none."""
+    """Return the name and the parent context of a command's span. A stale proposal gets no parent."""
     if context := table.take(number):
         return f"command {name_in(payload)}", Cause(context)
     name = name_in(payload) if number is None else ""
@@ -102,7 +102,7 @@ def _with_trace_rows(evaluated: Evaluated, rows: Rows, room: int, cause: Cause) 
 
 
 def _send(rows: Rows, cause: Cause, id: str) -> Cause:
-    """Record that a task was enqueued, and return the cause of its runs."""
+    """Emit the span for enqueueing a task, and return the parent context for the task's runs."""
     task = TaskStore(rows).find(id) if cause.context else None
     if task is None:
         return Cause()

@@ -78,7 +78,7 @@ _LEASE: Final = 8.0
 
 @dataclass(slots=True)
 class _Run:
-    """A run of this leader. ``timer`` is its timeout, and later the next proposal of its ``outcome``."""
+    """A task that this leader is running. ``timer`` is its timeout, and later retries its ``outcome``."""
 
     execution: Execution
     timer: asyncio.TimerHandle | None = None
@@ -101,7 +101,7 @@ class _Run:
 
 @dataclass(slots=True)
 class _Lull:
-    """Nothing starts before `due_ms`, if at all, while the rows have this `change_stamp`.
+    """Caches that no task can start before `due_ms`, as long as the tasks' `change_stamp` is unchanged.
 
     That was last checked at this applied `index`, with the next turn set for `timer_at`.
     """
@@ -204,14 +204,17 @@ class TaskWorker:
             self._start_due(store, core)
 
     def _hand_over_kept_commands(self, store: TaskStore) -> None:
-        """Wait for no run whose command is in the rows. That may need the end of this very restart."""
+        """End each run whose returned command is already stored, so that a restart does not wait for it.
+
+        That command may be waiting for this very restart.
+        """
         for id, run in self._runs.items():
             task = store.find(id) if isinstance(run.outcome, FinishRun) else None
             if task is not None and task.has_returned:
                 self._conclude(run, run.hand_over())
 
     def _is_in_lull(self, core: Consensus) -> bool:
-        """Return True if nothing has changed or become due. Tasks that wait thus cost a turn no search."""
+        """Return True if no task has changed or become due, so that `poll` can skip its search."""
         lull, turns, index = self._lull, self._port.turns, self._applier.applied
         if lull is None:
             return False
@@ -229,7 +232,7 @@ class TaskWorker:
         return True
 
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
-        """Propose what a new leader must change. Return True if there is nothing."""
+        """Propose to end earlier leaders' runs and to update the periods. Return True if none is needed."""
         term = core.view.term
         periods = changed_periods(store, self._runner.definition.periods(self._runner.spec))
         time_ms = core.log_time(self._loop.time())
@@ -418,7 +421,7 @@ class TaskWorker:
             self._port.turns.request()
 
     def _wait_for_release(self, run: _Run) -> None:
-        """Give a run back, which costs no attempt, and start its function no more while the file differs."""
+        """Return a run without using up an attempt, and hold back its task until the changed file matches."""
         task, path = run.execution.task, run.execution.differing_file
         if self._port.failures.is_news((task.name, WaitingFunctions)):
             template = "%s: task %s waits until %s is deployed or restored"
@@ -439,7 +442,7 @@ class TaskWorker:
         self._submit(run)
 
     def _submit(self, run: _Run) -> None:
-        """Propose the outcome of a run, again and again while the rows show that run."""
+        """Propose a run's outcome, and repeat that with backoff until the run has left the rows."""
 
         def repeat_later() -> None:
             if self._is_current(run):
