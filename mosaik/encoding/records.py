@@ -377,7 +377,7 @@ def model_builder(cls: Any) -> Callable[[dict[str, Any], set[str], dict[str, Any
             set_extra(model, extra)
             set_private(model, None)
         if extra is not None:
-            # If the class declares this attribute, its place is in the dict and not in the slot.
+            # If the class declares this attribute, its value is in the dict and not in the slot.
             object.__setattr__(model, "__pydantic_extra__", extra)
         return model
 

@@ -750,7 +750,7 @@ def test_remedy_is_accepted_and_keeps_the_values(case: Case, roles: str) -> None
     follow(case, roles)
 
 
-def test_copy_for_calls_keeps_its_place_in_a_union_by_its_tag() -> None:
+def test_copy_for_calls_keeps_its_position_in_a_union_by_its_tag() -> None:
     def load(size: str, above: str, passed: str) -> Any:
         code = order(f"size: {size}", above=above + B, put="order: Passed | B")
         return code.load("stored sent", passed)

@@ -68,7 +68,7 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
     assert changes(reader, "stock") == [("hay", 5, 4), ("hay", 4, 5)]
 
 
-async def test_default_that_the_record_lacks_is_shown_from_its_row(tmp_path: Path) -> None:
+async def test_default_that_the_spec_lacks_is_shown_from_its_row(tmp_path: Path) -> None:
     earlier = kind_of(Shop()).code.spec(1)
     with patch.multiple(
         RowsCode,
@@ -79,7 +79,7 @@ async def test_default_that_the_record_lacks_is_shown_from_its_row(tmp_path: Pat
     assert changes(reader, "limit")[0] == (None, 100, 99)
 
 
-def test_defaults_never_take_a_record_over_its_limit() -> None:
+def test_defaults_never_take_a_spec_over_its_limit() -> None:
     code = kind_of(Shop()).code
 
     def size(limit: int) -> int:

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-A secret is known by its class, or else by the type that is declared for its place, because nothing stops a
+A secret is known by its class, or else by the type that is declared for its position, because nothing stops a
 command from assigning a `str` to a field that is declared as `SecretStr`. `masked` walks a value beside a
 `Declared`, replaces each secret with `MASK`, and leaves out each field with ``exclude=True``.
 

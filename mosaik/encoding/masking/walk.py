@@ -53,7 +53,7 @@ class Parts(NamedTuple):
 
 
 class Declared:
-    """The declared type of a place. This base class declares nothing.
+    """The declared type of a position. This base class declares nothing.
 
     Attributes:
         has_secret: Whether the type is a secret, or a union with one.
@@ -64,7 +64,7 @@ class Declared:
     has_others = False
 
     def hides(self, value: object) -> bool:
-        """Return True if a value in this place is a secret. Only a type with `has_secret` is asked.
+        """Return True if a value at this position is a secret. Only a type with `has_secret` is asked.
 
         A text in a union such as ``SecretStr | str`` may be meant as either, so it counts as a secret.
         """
@@ -73,11 +73,11 @@ class Declared:
         return value is not None and value is not UNSET
 
     def is_secret_class(self, cls: type) -> bool:
-        """Return True if the instances of a class are secrets in any place."""
+        """Return True if the instances of a class are secrets at any position."""
         return False
 
     def parts(self, value: Any) -> Parts:
-        """Return the types within a container or a record that is in this place."""
+        """Return the types within a container or a record that is at this position."""
         return Parts(self, {}, self)
 
 
@@ -129,19 +129,19 @@ class _Walk:
             _, named, other = of.parts(value)
             if not named and not other.has_secret:  # This common case needs no bookkeeping.
                 return value
-        place, results = (id(value), id(of)), self._results
-        if place in self._entered and place not in results and kind.empty is not None:
-            results[place] = value, kind.empty(value)  # The value contains itself.
-        if place not in results:
-            self._entered.add(place)
+        visit, results = (id(value), id(of)), self._results
+        if visit in self._entered and visit not in results and kind.empty is not None:
+            results[visit] = value, kind.empty(value)  # The value contains itself.
+        if visit not in results:
+            self._entered.add(visit)
             result = value
             if (parts := self._masked_parts(value, of, kind)) is not None:
-                if place in results:
-                    result = kind.build(value, results[place][1], parts)
+                if visit in results:
+                    result = kind.build(value, results[visit][1], parts)
                 else:
                     result = kind.build(value, kind.empty and kind.empty(value), parts)
-            results[place] = value, result
-        return results[place][1]
+            results[visit] = value, result
+        return results[visit][1]
 
     def _masked_parts(self, value: Any, of: Declared, kind: _Kind) -> dict[Any, Any] | None:
         """Return the parts that are shown, or None if the value hides nothing."""

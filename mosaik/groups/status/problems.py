@@ -58,7 +58,7 @@ _MANY_KEY_BYTES: Final = 48 << 20
 _MAX_COUNTED: Final = 100
 #: Seconds that a due task may wait before that is a problem.
 _OVERDUE: Final = 600
-#: Seconds for which commands may wait for a record without a new version before that is a problem.
+#: Seconds for which commands may wait for a new schema of the same version before that is a problem.
 _BRIEF_WAIT: Final = 2.0
 
 _PAUSE_REASONS: Final = {

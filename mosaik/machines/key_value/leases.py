@@ -253,12 +253,12 @@ class LeaseTable:
     def claimants(self, prefix: str, after: tuple[str, int]) -> Claimants:
         """Return one page. A queue is in the order of the ids."""
         names = (name for name in self._queues if name >= after[0] and name.startswith(prefix))
-        places = (
+        queued = (
             (name, id) for name in nsmallest(MAX_PAGE_ITEMS, names) for id in self._queues[name]
         )
         found: list[LeaseRecord] = []
         size = 0
-        for name, id in dropwhile(lambda place: place <= after, places):
+        for name, id in dropwhile(lambda each: each <= after, queued):
             found.append(record := self.records[id])
             size += len(name) + len(record.owner) + len(record.value)
             if len(found) == MAX_PAGE_ITEMS or size >= MAX_PAGE_BYTES:

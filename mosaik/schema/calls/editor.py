@@ -181,7 +181,7 @@ def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) ->
     """Return a record's keys, with each filled-in retired field back at its declared position."""
     orders = {it: mark.order for it in keys if it in filled and (mark := record.fields[it].retired)}
     ordered = [it for it in keys if it not in orders]
-    # The order of a field names those that were deleted after it, so these are placed first.
+    # The order of a field names those that were deleted after it, so these are inserted first.
     for name in sorted(orders, key=lambda it: len(orders.keys() & orders[it])):
         earlier = {record.layout.tag_field, *orders[name][: orders[name].index(name)]}
         position = max((at for at, it in enumerate(ordered, 1) if it in earlier), default=0)

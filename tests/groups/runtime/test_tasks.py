@@ -248,7 +248,7 @@ async def test_task_waits_visibly_in_safe_mode_and_for_code_that_has_it(nodes: N
     await until(lambda: node.machine.confirmed == [id])
 
 
-def test_count_between_two_places_agrees_with_a_scan_across_leaves() -> None:
+def test_count_between_two_sort_keys_agrees_with_a_scan_across_leaves() -> None:
     rows = Collection(is_indexed=False)
     assert rows.count_between(0, 1) == 0
     for sort_key in range(1500):

@@ -81,7 +81,7 @@ async def test_one_member_without_auto_upgrade_makes_the_group_wait_for_upgrade(
     assert [(node.machine.total, node.machine.migrations) for node in nodes] == [(300, [2])] * 3
 
 
-async def test_refused_record_is_proposed_again_without_a_busy_loop(
+async def test_refused_spec_is_proposed_again_without_a_busy_loop(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (node,) = await nodes.form(V1())

@@ -287,7 +287,7 @@ async def test_scenario_detects_its_planted_bug(
         await scenario(nodes)
 
 
-async def test_node_replays_a_record_whose_class_was_renamed_since(nodes: Nodes) -> None:
+async def test_node_replays_a_spec_whose_class_was_renamed_since(nodes: Nodes) -> None:
     sale = "Order", "Sale"
     refund = "class Shop(", "@dataclass\nclass Refund:\n    cents: int\n\nclass Shop("
     (node,) = await nodes.form(OLD())

@@ -81,7 +81,7 @@ def test_retyped_field_is_refused_although_its_path_changes(move: str) -> None:
     harness.restart(release(*after))
 
 
-def test_widened_field_of_a_class_that_joins_a_union_waits_for_the_record() -> None:
+def test_widened_field_of_a_class_that_joins_a_union_waits_for_the_spec() -> None:
     new = release(*JOINED, ("cents: int", "cents: int | None"))
     harness: Harness = MachineHarness(release())
     harness.restart(new, rollout=True)

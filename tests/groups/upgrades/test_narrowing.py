@@ -128,7 +128,7 @@ def test_narrower_code_removes_an_indexed_row_that_it_cannot_read(statement: str
     assert read(harness, "[*self.by_cents]") == scan
 
 
-def test_class_of_a_union_is_not_taken_for_renamed_by_another_place() -> None:
+def test_class_of_a_union_is_not_taken_for_renamed_by_another_position() -> None:
     def states(name: str) -> tuple[Edit, ...]:
         places = attribute(f"all: list[Order | {name}] = []"), attribute(f"it: list[{name}] = []")
         return declared(f"@dataclass\nclass {name}:\n    at: int"), *places
@@ -220,7 +220,7 @@ BUGS: dict[str, tuple[Callable[[], None], Change]] = {
         returns(History.after, History()),
     ),
     "rename in a union": (
-        test_class_of_a_union_is_not_taken_for_renamed_by_another_place,
+        test_class_of_a_union_is_not_taken_for_renamed_by_another_position,
         returns(renames._in_unions, ()),
     ),
     "maxlen drops items": (

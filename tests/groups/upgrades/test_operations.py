@@ -152,7 +152,7 @@ async def quiescent(*members: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", [{"leadership": Observer()}, {}], ids=["observer", "learner"])
-async def test_member_without_a_vote_blocks_the_record_and_is_named(
+async def test_member_without_a_vote_blocks_the_spec_and_is_named(
     nodes: Nodes, role: dict[str, Any]
 ) -> None:
     (voter,) = await nodes.form(OLD(), **({} if role else {"max_voters": 1}))

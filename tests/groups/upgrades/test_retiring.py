@@ -180,7 +180,7 @@ def test_command_is_not_retired_while_a_timer_has_it() -> None:
 
 
 @pytest.mark.parametrize("deleted", ["field", "attribute"])
-def test_upgrade_from_a_record_without_a_schema_drops_nothing_unmarked(deleted: str) -> None:
+def test_upgrade_from_a_spec_without_a_schema_drops_nothing_unmarked(deleted: str) -> None:
     old, new = (make_dataclass("Entry", [(it, int, 0) for it in names]) for names in ("ab", "a"))
     harness = MachineHarness(OLD if deleted == "attribute" else storing(old, lambda: old(1, 2)))
     code = type(harness.machine)

@@ -95,7 +95,7 @@ async def test_member_with_a_changed_later_version_stops_and_the_others_continue
     assert await second.group.query(Total()) == 100
 
 
-async def test_log_without_a_record_adopts_the_schema_of_the_running_code(nodes: Nodes) -> None:
+async def test_log_without_a_spec_adopts_the_schema_of_the_running_code(nodes: Nodes) -> None:
     (node,) = await nodes.form(Unrecorded())
     await node.group.execute(Add(1))
     await (await node.restart(V1())).execute(Add(1))

@@ -327,7 +327,7 @@ NEW: Final[Any] = make_dataclass(
 )
 
 
-def test_renamed_class_is_found_by_its_recorded_place_and_never_by_its_fields() -> None:
+def test_renamed_class_is_found_by_its_recorded_position_and_never_by_its_fields() -> None:
     stored, new = holding(OLD | None, None, OLD(1, Color.RED)), machine_with(NEW | None, None)
     with pytest.raises(CodecError, match=r"Holder\.it cannot be read.*__tag__"):
         _ = restored(stored, new).it

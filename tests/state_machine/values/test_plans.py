@@ -202,7 +202,7 @@ def test_models_from_one_template_need_no_walk_and_share_nothing_mutable() -> No
     assert describe(other) == describe(visit)
 
 
-def test_common_keys_of_a_table_have_the_places_of_the_general_path() -> None:
+def test_common_keys_of_a_table_have_the_sort_keys_of_the_general_path() -> None:
     for key in 0, 1, 255, 256, -1, 2**64 - 1, 2**64, "", "a\0b", "\ud800":
         assert keys.table_sort_key_of(key) == keys.sort_key_of(key)
     for moment in map(timed_records.random_time, map(Random, range(30))):

@@ -285,13 +285,13 @@ def test_suspect_term_survives_votes_and_reopening(stored: StoredLog) -> None:
 def test_planted_bug_that_does_not_store_suspect_term_loses_it(
     stored: StoredLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def record_without_suspect_term(
+    def metadata_without_suspect_term(
         state: LogState, store_id: bytes, identity: LogIdentity
     ) -> LogMetadata:
         return msgspec.structs.replace(before(state, store_id, identity), suspect_term=0)
 
     before = LogState.metadata
-    monkeypatch.setattr(LogState, "metadata", record_without_suspect_term)
+    monkeypatch.setattr(LogState, "metadata", metadata_without_suspect_term)
     assert suspect_terms_across_reopens(stored) == [5, 1, 1]
 
 
@@ -419,7 +419,7 @@ def test_read_detects_segment_from_another_branch(stored: StoredLog) -> None:
     store.close()
 
 
-def test_open_detects_corrupt_log_record(stored: StoredLog) -> None:
+def test_open_detects_corrupt_log_metadata(stored: StoredLog) -> None:
     blob = bytearray(stored.disk.cache[LOG, -1])
     blob[-1] ^= 1
     stored.disk.cache[LOG, -1] = bytes(blob)

@@ -96,7 +96,7 @@ def test_segment_at_another_position_is_not_decrypted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("source", ["other group", "other node", "plaintext"])
-def test_forged_log_record_is_corrupt(tmp_path: Path, source: str) -> None:
+def test_forged_log_metadata_is_corrupt(tmp_path: Path, source: str) -> None:
     disk = filled(tmp_path, KEY)
     disk.cache[ONE.group, META] = {
         "other group": disk.cache[TWO.group, META],

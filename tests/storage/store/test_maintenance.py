@@ -220,7 +220,7 @@ def test_reset_log_empties_one_log_with_new_store_id(durable_backend: str, tmp_p
     store.close()
 
 
-def test_reset_log_deletes_log_with_corrupt_record(tmp_path: Path) -> None:
+def test_reset_log_deletes_log_with_corrupt_metadata(tmp_path: Path) -> None:
     disk, group = Disk(), identity("a").group
     store = open_disk(disk, tmp_path)
     for name in "ab":

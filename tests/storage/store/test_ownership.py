@@ -131,7 +131,7 @@ def test_interrupted_store_creation_is_repeated(disk: Disk, tmp_path: Path) -> N
     open_disk(disk, tmp_path).close()
 
 
-def test_logs_without_store_record_are_refused(disk: Disk, tmp_path: Path) -> None:
+def test_logs_without_store_metadata_are_refused(disk: Disk, tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     store.log(identity())
     store.close()
@@ -189,7 +189,7 @@ def test_bit_flip_in_format_version_is_reported_as_corruption() -> None:
             metadata.store_metadata_codec.decode(changed.to_bytes(2) + written[2:], url="disk")
 
 
-def test_corrupt_record_error_names_its_group(disk: Disk, tmp_path: Path) -> None:
+def test_corrupt_metadata_error_names_its_group(disk: Disk, tmp_path: Path) -> None:
     """The caller may be opening another log, and needs to know which one is corrupt."""
     store = open_disk(disk, tmp_path)
     store.log(identity("a"))

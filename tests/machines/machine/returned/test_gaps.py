@@ -257,7 +257,7 @@ async def test_cached_result_and_replayed_event_have_the_recorded_default(tmp_pa
 
 
 @pytest.mark.slow
-async def test_idle_client_learns_a_new_record_before_its_command_is_applied(
+async def test_idle_client_learns_a_new_spec_before_its_command_is_applied(
     tmp_path: Path,
 ) -> None:
     async with deployed(FIRST, tmp_path):
