@@ -7,9 +7,9 @@ One check serves three purposes:
 =====================  ================  ==============================================================
 allowed by             but not by
 =====================  ================  ==============================================================
-this code              the spec        A command may not store it, because other members cannot read it.
-the spec             this code         A call that reads it fails, so that it is never converted.
-the spec in force    the next one      The next spec does not come into force.
+this code              the spec          A command may not store it, because other members cannot read it.
+the spec               this code         A call that reads it fails, so that it is never converted.
+the spec in force      the next one      The next spec does not come into force.
 =====================  ================  ==============================================================
 
 Python does not enforce annotations, so a row may have a value that neither schema allows. The edit has not

@@ -70,7 +70,7 @@ class Misfit(NamedTuple):
 
 #: By their positions in one parsed value, which are the same for every schema.
 Misfits = dict[Hashable, Misfit]
-#: The position of a part, the part, the type of its position, and the path of that position.
+#: What identifies a part within its value, the part, the type declared for it, and its path.
 Pending = tuple[Hashable, Any, Type, str]
 
 
