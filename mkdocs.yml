@@ -175,22 +175,24 @@ nav:
           - reference/api/streams.md
           - reference/api/state.md
           - reference/api/monitoring.md
-      - reference/groups.md
-      - reference/many-groups.md
-      - reference/clients.md
-      - reference/blocking.md
-      - reference/streams.md
-      - reference/servers.md
-      - reference/configuration.md
-      - reference/cli.md
-      - reference/administration.md
-      - reference/node-command.md
-      - reference/deployment.md
-      - reference/recovery.md
+      - In your code:
+          - reference/groups.md
+          - reference/many-groups.md
+          - reference/clients.md
+          - reference/blocking.md
+          - reference/streams.md
+          - reference/servers.md
+          - reference/etcd.md
+      - In operation:
+          - reference/configuration.md
+          - reference/cli.md
+          - reference/administration.md
+          - reference/node-command.md
+          - reference/deployment.md
+          - reference/recovery.md
+          - reference/metrics.md
+          - reference/network.md
       - reference/limits.md
-      - reference/metrics.md
-      - reference/etcd.md
-      - reference/network.md
       - reference/platforms.md
       - reference/compatibility.md
       - reference/rust-crate.md
