@@ -22,13 +22,14 @@ removes are corrupt; see `mosaik.storage.store.repair`.
 The snapshot never lies beyond the end of the log. A batch that would put it there is invalid, and
 a reset forgets the snapshot unless the log continues after its last entry.
 
-A corrupt tail beyond the watermark is *suspect*. The first append removes the corrupt bytes. But
-this replica may have acknowledged the lost entries, so the metadata keeps the suspect range until a
-batch truncates or resets the log, or the log regains its former length.
+A corrupt tail beyond the watermark is *suspect*. This replica may have acknowledged the lost entries,
+so the metadata keeps the suspect range until a batch truncates or resets the log, or the log regains its
+former length.
 
-An entry that is marked *faulty* may be followed by intact entries that no other replica has any
-more. Appends then overwrite only the entries with the same indices. The rest are kept until one of
-them turns out to belong to a different branch of the log.
+A corrupt entry may be followed by intact entries that no other replica has any more. An append or an
+installed snapshot then replaces only the entries up to its own last index, and marks the next one
+*faulty*. The rest are kept, for a peer's repair, until one of them turns out to belong to a different
+branch of the log.
 """
 
 from collections.abc import Sequence
@@ -96,6 +97,8 @@ def plan_batch(
             draft.record_snapshot(batch.snapshot)
         if batch.prune_to is not None:
             draft.prune(batch.prune_to)
+        if batch.reset_to is not None:
+            draft.keep_later_entries(state, batch.reset_to)
     except _BatchError as error:
         raise InvalidBatch(
             f"a batch for group {identity.group[:5].hex()} does not fit its log, nothing was written: "
@@ -301,6 +304,22 @@ class _Draft:
         self.last_time_ms = 0 if prunes_all else self.last_time_ms
         self._segments = [segment for segment in self._segments if segment.last > up_to]
 
+    def keep_later_entries(self, before: LogState, reset_to: LogId) -> None:
+        """Limit a reset to the entries that the batch replaces, if the later ones are still suspect."""
+        last = self.last_id
+        # A snapshot that ends among the readable entries conflicts with them, and so with all later ones.
+        follows_readable = reset_to.index >= before.last_id.index
+        if not (before.has_corrupt_tail and follows_readable and self._may_be_continued(last)):
+            return
+        assert self.suspect is not None
+        written = overwrite_entries(self._read, list(self._entries)) if self._entries else []
+        self._segments = [each for each in written if reset_to.index < each.first <= last.index]
+        # A segment with a corrupt head has no known end, and must not lengthen the suspect range.
+        rest = uncovered_segments(self._read, last)
+        self._segments += [each for each in rest if each.last <= self.suspect.end]
+        self._drop, self._delete_below = False, reset_to.index + 1
+        self.has_corrupt_tail, self.faulty_index = True, last.index + 1
+
     # -- The result --------------------------------------------------------------------------------
 
     def state(self) -> LogState:
@@ -345,8 +364,8 @@ class _Draft:
         return True
 
     def _may_be_continued(self, last: LogId) -> bool:
-        """Return True if the stored entries after a faulty one may continue the appended entry ``last``."""
-        if not self.faulty_index or self.suspect is None or last.index >= self.suspect.end:
+        """Return True if the stored entries after a corrupt one may continue the new last entry."""
+        if self.suspect is None or last.index >= self.suspect.end:
             return False
         try:
             following = find(self._read, last.index + 1).entry

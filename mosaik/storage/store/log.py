@@ -91,7 +91,8 @@ class GroupLog(Generic[C]):
         neither returns these entries nor forgets that they existed. The range shrinks as entries
         are appended, and is cleared by a batch with ``truncate_from`` or ``reset_to`` that covers
         it. A reset that also records a snapshot keeps the part after that snapshot, unless it
-        starts a new replica. Both ends are included.
+        starts a new replica. Intact entries within the range stay on disk, for a peer's repair.
+        Both ends are included.
         """
         return self.slot.state.suspect
 

@@ -15,7 +15,14 @@ from mosaik.primitives.position import IndexRange
 from mosaik.storage import Change
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.store import EngineStore
-from tests.storage.store.test_faulty_entries import COUNT, INDEX, LOG, PAYLOAD, StoredLog
+from tests.storage.store.test_faulty_entries import (
+    COUNT,
+    INDEX,
+    LOG,
+    PAYLOAD,
+    StoredLog,
+    stored_entries,
+)
 from tests.storage.support import DiskEngine, abandon, end_of, entries, hard, identity, open_disk
 
 #: The offset of an entry's length field. If it is corrupt, the next entry cannot be reached.
@@ -394,4 +401,94 @@ def test_installed_snapshot_keeps_suspect_range_beyond_it(
     log.append([*stored.run[index:], *entries(1, end_of(stored.run), term=9)])
     assert log.suspect is None
     store.verify(log)
+    store.close()
+
+
+def install_at(included: LogId, following: Sequence[Any] = ()) -> WriteBatch[Any]:
+    return WriteBatch(reset_to=included, entries=following, snapshot=snapshot_at(included))
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("end", [7, 8, 11])
+@pytest.mark.parametrize("byte", [PAYLOAD, INDEX])
+@pytest.mark.parametrize("per_segment", [COUNT, 1, 3, 5])
+def test_installed_snapshot_keeps_intact_entries_beyond_it(
+    tmp_path: Path, per_segment: int, byte: int, end: int
+) -> None:
+    """They may be the last copies. The same batch appends the entries up to ``end``."""
+    stored = StoredLog(tmp_path, per_segment)
+    store = stored.mark_faulty(5, byte=byte)
+    store.log(identity()).write(install_at(end_of(stored.run[:7]), stored.run[7:end]))
+    for _ in range(2):
+        log = store.log(identity())
+        assert (log.last_id, log.suspect) == (end_of(stored.run[:end]), IndexRange(end + 1, COUNT))
+        assert stored_entries(store, 8) == stored.run[7:]
+        assert not [first for key, first in stored.disk.cache if key == LOG and 0 < first <= 7]
+        abandon(store)
+        store = stored.open()
+    log = store.log(identity())
+    log.append(stored.run[end:])
+    assert (log.get_range(0, 99), log.suspect) == (stored.run[7:], None)
+    store.verify(log)
+    store.close()
+
+
+@pytest.mark.parametrize("installs", [False, True])
+def test_intact_entries_of_tail_beyond_watermark_are_kept(tmp_path: Path, installs: bool) -> None:
+    """The watermark lags, so these entries may have been acknowledged too."""
+    stored = SnapshottedLog(tmp_path, COUNT, 2, watermark_lags=True)
+    blob = bytearray(stored.disk.cache[LOG, 2])
+    blob[blob.index(stored.run[4].sealed) + PAYLOAD] ^= 1
+    stored.disk.cache[LOG, 2] = bytes(blob)
+    store = stored.open()
+    log = store.log(identity())
+    assert log.suspect == IndexRange(5, COUNT)
+    log.write(
+        install_at(end_of(stored.run[:7])) if installs else WriteBatch(entries=stored.run[4:7])
+    )
+    abandon(store)
+    store = stored.open()
+    assert store.log(identity()).suspect == IndexRange(8, COUNT)
+    assert stored_entries(store, 8) == stored.run[7:]
+    store.close()
+
+
+@pytest.mark.parametrize("index", [3, 7])
+def test_installed_snapshot_discards_entries_of_another_branch(tmp_path: Path, index: int) -> None:
+    """The snapshot conflicts with a readable entry, or the next stored entry does not continue it."""
+    stored = StoredLog(tmp_path)
+    store = stored.mark_faulty(5)
+    stored.flip(4)
+    store.log(identity()).write(install_at(LogId(3, index, 77)))
+    assert stored_entries(store, 9) == []
+    store.close()
+
+
+class CrashAtInstall(DiskEngine):
+    """Is killed just before or after it commits a change that deletes the start of the log."""
+
+    commits = False
+
+    def commit(self, changes: Sequence[Change]) -> None:
+        installs = any(change.drop or change.delete_below for change in changes)
+        if self.commits or not installs:
+            super().commit(changes)
+        if installs:
+            raise OSError("killed")
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_crash_during_install_keeps_intact_entries_beyond_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, commits: bool
+) -> None:
+    monkeypatch.setattr(CrashAtInstall, "commits", commits)
+    stored = StoredLog(tmp_path, 5)
+    stored.mark_faulty(5).close()
+    store = open_disk(stored.disk, tmp_path, engine=CrashAtInstall)
+    with pytest.raises(StoragePoisoned):
+        store.log(identity()).write(install_at(end_of(stored.run[:7])))
+    abandon(store)
+    store = stored.open()
+    assert store.log(identity()).suspect == IndexRange(8 if commits else 5, COUNT)
+    assert stored_entries(store, 8) == stored.run[7:]
     store.close()

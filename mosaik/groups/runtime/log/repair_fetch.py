@@ -15,6 +15,9 @@ example while machines start one after another, it waits up to `MAX_WAIT`.
 
 If every bonded peer has pruned the entry, the requester gives up at once. It starts without the entry,
 and the leader sends it a snapshot.
+
+Giving up loses nothing. The store keeps the intact entries after the corrupt one, even beyond an
+installed snapshot (`mosaik.storage.store.batch`), and this replica goes on serving them to its peers.
 """
 
 from __future__ import annotations

@@ -11,8 +11,11 @@ from typing import Any
 import pytest
 
 from mosaik import GroupTerminated, SnapshotPolicy
+from mosaik.consensus.messages import AppendEntries
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
-from mosaik.groups.bonds.wire import SnapshotAvailable, SnapshotRequest
+from mosaik.groups.bonds.bond import Bond
+from mosaik.groups.bonds.wire import Raft, SnapshotAvailable, SnapshotRequest
+from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log import repair_fetch
 from mosaik.groups.runtime.snapshots import contents, restore, transfer
 from mosaik.storage import Store
@@ -232,3 +235,41 @@ async def test_corrupt_entry_that_peers_have_pruned_is_replaced_by_snapshot(
     await leader.group.when().online()
     assert (await victim.group.execute(ONE)).result == 12  # It counts towards the quorum again.
     await faulty.stop()
+
+
+@pytest.mark.slow
+async def test_member_that_installs_snapshot_keeps_last_copy_of_later_entry(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader stops after it has sent the snapshot, and returns with that entry corrupt."""
+    (lagging,) = await members.form(1)
+    leader, victim = await members.add(), await members.add()
+    leader_log, victim_log = Faulty(leader), Faulty(victim)
+    for member, log in ((leader, leader_log), (victim, victim_log)):
+        log.start()
+        await member.group.when().voter()
+    await lagging.group.transfer_leadership(leader.node.peer)
+    covered = await count_and_prune(leader, lagging)
+    await lagging.group.close()
+    last = [await leader.group.execute(ONE) for _ in range(5)][-1]
+    await asyncio.gather(leader_log.stop(), victim_log.stop())
+    victim_log.site.flip(covered - 3)
+    deliver = Driver.on_message
+
+    def lose_entries(driver: Driver, bond: Bond, message: Any) -> None:
+        body = message.envelope.body if isinstance(message, Raft) else None
+        if not (isinstance(body, AppendEntries) and body.entries):
+            deliver(driver, bond, message)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Driver, "on_message", lose_entries)
+        leader_log.start()
+        victim_log.start()
+        await until(lambda: victim.pruned_index == covered)
+        await leader_log.stop()
+    leader_log.site.flip(last - 2)
+    leader_log.start()
+    lagging.start()
+    async with asyncio.timeout(20):
+        assert [await member.value() for member in members] == [15, 15, 15]
+    await asyncio.gather(leader_log.stop(), victim_log.stop())
