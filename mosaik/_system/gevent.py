@@ -49,6 +49,16 @@ def caller_liveness() -> Callable[[], bool]:
     return lambda: not greenlet.dead
 
 
+def forget_native_thread() -> None:
+    """Unregister the calling thread, which `threading` did not start, just before it ends.
+
+    gevent registers such a thread at its first log record, and unregisters it when its greenlet is freed.
+    That can be so late in the interpreter's exit that gevent's callback fails and prints an error.
+    """
+    module: Any = threading
+    module._active.pop(threading.get_ident(), None)
+
+
 def forward_logs(when: Callable[[], bool]) -> None:
     """Let a greenlet of the calling thread handle each record that is logged while `when` is true.
 

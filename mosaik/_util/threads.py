@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 
 from mosaik._system.forks import ForkSafeLock, in_forked_child, notice_fork
-from mosaik._system.gevent import Latch, has_gevent, native_rlock, unpatched
+from mosaik._system.gevent import Latch, forget_native_thread, has_gevent, native_rlock, unpatched
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -60,7 +60,7 @@ class LastingExecutor(Executor):
         ended = Latch()
         _threads[ended] = self._exit_wait
         try:
-            self._start_thread(partial(self._work, ended))
+            self._start_thread(ended)
         except RuntimeError:
             if has_main_thread_ended():  # Some versions of Python then start no thread.
                 self._work(ended)
@@ -78,15 +78,17 @@ class LastingExecutor(Executor):
             for future, _ in self._waiting.copy():
                 future.cancel()
 
-    def _start_thread(self, run: Callable[[], None]) -> None:
+    def _start_thread(self, ended: Latch) -> None:
         if has_gevent():
-            unpatched(_thread, "start_new_thread")(run, ())
+            unpatched(_thread, "start_new_thread")(partial(self._work, ended, is_native=True), ())
         else:
-            threading.Thread(target=run, name=self._name, daemon=True).start()
+            threading.Thread(target=self._work, args=[ended], name=self._name, daemon=True).start()
 
-    def _work(self, ended: Latch) -> None:
+    def _work(self, ended: Latch, *, is_native: bool = False) -> None:
         while self._run_next():
             pass
+        if is_native:
+            forget_native_thread()
         _threads.pop(ended, None)
         ended.set()
 

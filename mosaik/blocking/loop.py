@@ -49,7 +49,14 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from mosaik._system.descriptors import track_loop
 from mosaik._system.forks import around_fork, in_forked_child, notice_fork
-from mosaik._system.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
+from mosaik._system.gevent import (
+    Latch,
+    forget_native_thread,
+    forward_logs,
+    has_gevent,
+    native_rlock,
+    unpatched,
+)
 from mosaik._util.loops import new_event_loop, replace_default_executor
 from mosaik.blocking.limits import Limit
 from mosaik.blocking.switch_interval import StarvationWatch
@@ -252,6 +259,7 @@ class LoopThread:
         finally:
             loop.close()
             self._thread = None
+            forget_native_thread()
             self._ended.set()
 
     def pause(self) -> None:
