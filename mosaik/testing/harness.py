@@ -81,7 +81,8 @@ class MachineHarness(Generic[M_co]):
         version: The version in force.
 
     Raises:
-        ConfigError: `factory` is an instance, the machine lacks the `version`, or `start` has no time zone.
+        ConfigError: `factory` is an instance, the machine lacks the `version`, or `start` has no time zone
+            or is before 1970.
     """
 
     def __init__(
@@ -144,7 +145,7 @@ class MachineHarness(Generic[M_co]):
     @time_ms.setter
     def time_ms(self, time_ms: int) -> None:
         is_start = not self._is_clock_set and not self._index
-        self._time_ms = time_ms
+        self._time_ms = _checked_time(time_ms, f"time_ms is {time_ms}")
         self._is_clock_set = True
         if is_start and self._runner is not None:
             self._plan_periodic_tasks_again(self._runner)
@@ -509,7 +510,13 @@ def _milliseconds_of(start: object) -> int:
             "start must be a datetime with a time zone, such as datetime(2027, 1, 15, tzinfo=UTC), "
             f"not {start!r:.100}"
         )
-    return round(start.timestamp() * 1000)
+    return _checked_time(round(start.timestamp() * 1000), f"start is {start.isoformat()}")
+
+
+def _checked_time(time_ms: int, setting: str) -> int:
+    if time_ms < 0:
+        raise ConfigError(f"{setting}, but log time begins in 1970 (UTC); choose a later time")
+    return time_ms
 
 
 def _require_sendable(runner: Runner, answer: object) -> None:

@@ -78,6 +78,14 @@ def test_harness_refuses_start_without_time_zone(start: Any) -> None:
         MachineHarness(Bare, start=start)
 
 
+def test_harness_refuses_time_before_1970() -> None:
+    with pytest.raises(ConfigError, match=r"start is 1969-.* begins in 1970"):
+        MachineHarness(Bare, start=JANUARY.replace(year=1969))
+    harness = MachineHarness(Bare)
+    with pytest.raises(ConfigError, match="time_ms is -1, but"):
+        harness.time_ms = -1
+
+
 def test_harness_refuses_to_advance_by_a_timedelta() -> None:
     month: Any = timedelta(days=31)
     with pytest.raises(ConfigError, match="pass the total_seconds"):
