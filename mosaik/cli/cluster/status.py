@@ -170,7 +170,7 @@ def format_sweep(sweep: SweepReport) -> str:
 def _format_sizes(report: GroupReport) -> list[str]:
     lines: list[str] = []
     if (memory := report.row_memory_bytes or 0) >= _MIB:
-        lines.append(f"rows: {memory / _MIB:,.1f} MiB in memory")
+        lines.append(f"rows and their cache: {memory / _MIB:,.1f} MiB in memory")
     if (results := report.idempotency_result_bytes) >= _MIB:
         lines.append(
             f"idempotency keys: {report.idempotency_keys:,}, whose results take "

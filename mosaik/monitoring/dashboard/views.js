@@ -190,7 +190,7 @@ export function attributesView(group) {
   return group.attributes
     .toSorted((one, other) => other.size - one.size)
     .map(({ name, rows, size }) => fact(name, `${counted(rows, "row")}, about ${bytes(size)}`))
-    .concat(fact("All rows", `about ${bytes(group.row_memory_bytes ?? 0)} in memory${file}`));
+    .concat(fact("All rows", `about ${bytes(group.row_memory_bytes ?? 0)} in memory with their cache${file}`));
 }
 
 export function streamView({ name, role, items, missed, channels }) {
