@@ -42,6 +42,7 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.data_dir.pages import pages_directory
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.store.erase import erase_free_space, erase_pruned
+from mosaik.storage.store.store import EngineStore
 
 if TYPE_CHECKING:
     from mosaik.groups.runtime.shipping.shipper import Shipper
@@ -94,6 +95,10 @@ def limit_texts(texts: Iterable[str]) -> tuple[str, ...]:
     if len(valid) > _MAX_TEXTS:
         valid[_MAX_TEXTS:] = [f"{len(valid) - _MAX_TEXTS} more like these"]
     return tuple(valid)
+
+
+def _has_local_files(store: EngineStore) -> bool:
+    return store.directory is not None and not store.is_remote
 
 
 class Purger:
@@ -326,8 +331,7 @@ class Purger:
         store = opened.store
         copies = await opened.call(lambda: [each.resolve() for each in store.copies()])
         leftovers = [*map(describe_copy, copies)]
-        has_files = not store.is_remote and (store.needs_checks or not opened.volatile)
-        if has_files and store.rewriter is None:
+        if _has_local_files(store) and store.rewriter is None:
             leftovers.append(
                 f"its store ({opened.describe().engine}) cannot erase its free space; give it a "
                 "rewrite() method, or move the log to another backend with `mosaik log copy`"
@@ -346,8 +350,10 @@ class Purger:
 
     def _describe_remains(self) -> list[str]:
         opened, remains = self._require_log(), list[str]()
-        if opened.store.is_remote and opened.store.rewriter is None:
-            remains.append(f"the server's own files of its store ({opened.describe().engine})")
+        store = opened.store
+        if store.rewriter is None and not _has_local_files(store) and not opened.volatile:
+            what = "the server's own files" if store.is_remote else "the free space"
+            remains.append(f"{what} of its store ({opened.describe().engine})")
         if may_be_durable(self._group.host.machine):
             remains.append("the files that its state machine keeps itself")
         return remains

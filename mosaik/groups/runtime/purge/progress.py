@@ -123,7 +123,14 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         raise Offline("this node has not joined the group yet; try again shortly")
     configuration = view.configuration
     state = purger.state
-    former = [each for each in state.former if configuration.of_peer(each.peer) is None]
+    # A removal is in the configuration when it is appended, but in the state only once it is applied.
+    applied = [
+        each.replica
+        for _, config in running.host.applier.metadata(b"").configs[-1:]
+        for each in config.members
+        if not each.volatile
+    ]
+    former = [each for each in (*state.former, *applied) if not configuration.of_peer(each.peer)]
     members = (
         *(_report_member(running, each.replica, is_former=False) for each in configuration.members),
         *(_report_member(running, each, is_former=True) for each in former),

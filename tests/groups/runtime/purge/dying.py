@@ -29,7 +29,7 @@ STEPS: Final[dict[str, tuple[object, str, tuple[str, ...]]]] = {
     "vacuumed": (SqliteEngine, "sync", ("sqlite",)),
     "copying": (engine, "copy_engine", ("lmdb",)),
     "copied": (engine, "rename_synced", ("lmdb",)),
-    "rewritten": (Purger, "_find_copies", BACKENDS),
+    "rewritten": (Purger, "_find_leftovers", BACKENDS),
 }
 
 

@@ -13,6 +13,7 @@ from mosaik.groups.runtime.machine.purge_state import (
     TurnOutcome,
 )
 from mosaik.groups.runtime.purge import member as purge_member
+from mosaik.groups.runtime.purge.progress import report_purge
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from tests.groups.runtime.purge.nodes import Nodes
@@ -103,6 +104,20 @@ async def test_unlisted_member_fails_the_purge_until_it_is_written_off(
         assert "`mosaik member forget unlisted`" in report.obstacles[0]
         await operator.forget("unlisted")
         assert (await operator.purge_status()).is_complete
+
+
+@pytest.mark.slow
+async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await start_with_learner(nodes)
+    group, peer = nodes.groups["lmdb"], nodes.networks["sqlite"].peer
+    await nodes.stop("sqlite")
+    await group.purge()
+    monkeypatch.setattr(group._running.host.applier, "advance", lambda *_: None)
+    await group.remove(peer)
+    assert not group._running.purger.state.former
+    assert (await report_purge(group._running)).outstanding == (peer.hex(),)
 
 
 async def check_leave(nodes: Nodes) -> None:

@@ -77,6 +77,14 @@ async def test_saved_copy_inside_the_store_is_named_once(nodes: Nodes) -> None:
     assert f"{copy.name} may hold commands that the group lacks" in obstacle
 
 
+@pytest.mark.slow
+async def test_store_that_cannot_rewrite_its_files_fails_the_purge(nodes: Nodes) -> None:
+    group = await nodes.start("lmdb")
+    group._running.opened.store.rewriter = None
+    (obstacle,) = (await group.purge()).obstacles
+    assert "cannot erase its free space; give it a rewrite() method" in obstacle
+
+
 async def test_many_leftovers_become_a_count(nodes: Nodes) -> None:
     group = await nodes.start("lmdb", machine=Counter)
     for number in range(20):
