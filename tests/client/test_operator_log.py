@@ -11,8 +11,7 @@ import pytest
 from mosaik import Credential, GroupKey, MosaikError, Operator, PermissionDenied
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline
-from mosaik.groups.clients import operations
-from mosaik.groups.clients.operator_log import REPEAT_INTERVAL
+from mosaik.groups.clients import operations, operator_log
 from mosaik.groups.runtime.machine.task_reports import TaskFilter
 from mosaik.machines import Counter
 from mosaik.primitives.ids import PeerId
@@ -74,8 +73,9 @@ async def test_every_request_is_logged_with_its_credential_on_one_line(
 
 
 async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_always(
-    log: pytest.LogCaptureFixture,
+    log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(operator_log, "REPEAT_INTERVAL", 3.0)
     async with (
         member(Counter()) as node,
         operator_of(node, key=OPS) as operator,
@@ -87,7 +87,7 @@ async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_
             await operator.upgrade()
         assert len(lines_with(log, "requests GetStatus")) == 2
         assert len(lines_with(log, "requests Upgrade")) == 3
-        await asyncio.sleep(REPEAT_INTERVAL)
+        await asyncio.sleep(3.0)
         await operator.status()
         assert len(lines_with(log, "requests GetStatus")) == 3
 

@@ -28,7 +28,7 @@ class Browser:
         self.value: object = None
 
     async def read(self, events: Watch[Any], cut_after: str | None = None) -> None:
-        async with aclosing(server_sent_events(events, self.last_id, duration=5)) as body:
+        async with aclosing(server_sent_events(events, self.last_id, duration=0.5)) as body:
             async for message in body:
                 assert message.endswith(b"\n\n")
                 fields = dict(line.split(": ", 1) for line in message.decode().strip().split("\n"))
