@@ -556,6 +556,7 @@ class Group(Generic[C, Q, R]):
                 it has no continuous backup for ``backups``.
             Offline: The group has no leader, and the purge has not begun.
             OutcomeUnknown: It may have begun. Calling this again is safe.
+            PurgeIncomplete: A task has called this, and the purge is not complete.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()

@@ -14,11 +14,14 @@ import pytest
 
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.purge import leftovers, progress
+from mosaik.groups.runtime.purge.unfinished import prepare_unfinished_work
 from mosaik.groups.runtime.shipping import status
+from mosaik.groups.runtime.timers import list_sweeps
 from tests.groups.fakes import KEY
+from tests.groups.runtime.purge.accounts import Accounts, stop_index_build_at_mark
 from tests.groups.runtime.purge.nodes import Nodes
 from tests.groups.runtime.purge.people import People, holders
-from tests.planting import Change, returns, skips
+from tests.planting import Change, edits, returns, skips
 from tests.waiting import until
 
 
@@ -82,6 +85,8 @@ class Scene:
         self.operator = operator
         #: The names of the stopped nodes, by the start of their peer ids.
         self.stopped: dict[str, str] = {}
+        #: False if even the incomplete purge must erase the mark.
+        self.keeps_mark = True
 
     async def stop(self, name: str) -> None:
         self.stopped[self.nodes.networks[name].peer.short] = name
@@ -99,12 +104,16 @@ class Scene:
         elif found := re.search(r"delete those whose names begin with ([\w-]+)", obstacle):
             for path in (directory / "bucket").glob(f"{found[1]}*"):
                 path.unlink()
+        elif "correct the rows that `mosaik status` names" in obstacle:
+            group = self.nodes.groups["sqlite"]
+            await group.execute(Accounts.put(["twin"]))
+            await until(lambda: not list_sweeps(group._running), 60)
         else:
             pytest.fail(f"no remedy in: {obstacle}")
 
     async def check(self) -> None:
         first = await self.operator.purge()
-        assert holders(self.nodes.directory), "the scene does not keep the mark"
+        assert bool(holders(self.nodes.directory)) == self.keeps_mark
         assert not first.is_complete, "the purge claims success"
         for obstacle in first.obstacles:
             await self.follow(obstacle)
@@ -146,6 +155,11 @@ async def snapshot_store_was_moved(scene: Scene) -> None:
     await nodes.start("sqlite")
 
 
+async def index_build_is_stopped(scene: Scene) -> None:
+    await stop_index_build_at_mark(scene.nodes)
+    scene.keeps_mark = False
+
+
 async def backup_has_an_earlier_cluster(scene: Scene) -> None:
     nodes = scene.nodes
     nodes.backup_url = (nodes.directory / "bucket").as_uri()
@@ -175,12 +189,13 @@ SCENES: list[Arrange] = [
     member_was_removed_automatically,
     member_is_down,
     snapshot_store_was_moved,
+    index_build_is_stopped,
     backup_has_an_earlier_cluster,
 ]
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("arrange", SCENES[:3])
+@pytest.mark.parametrize("arrange", SCENES[:4])
 async def test_report_is_complete_only_after_the_remedies(nodes: Nodes, arrange: Arrange) -> None:
     await arrange(scene := Scene(nodes, InPython(nodes)))
     await scene.check()
@@ -214,9 +229,16 @@ async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(nodes: N
         (member_is_down, returns(progress._obstacles_of_member, ())),
         (member_was_removed_automatically, skips(SessionTable.change_configuration)),
         (snapshot_store_was_moved, returns(leftovers._Search._is_accounted, True)),
+        (index_build_is_stopped, edits(prepare_unfinished_work, '!= "check"', '== "check"')),
         (backup_has_an_earlier_cluster, returns(status.other_chains, ())),
     ],
-    ids=["absence is no obstacle", "removal is forgotten", "any file passes", "old chains pass"],
+    ids=[
+        "absence is no obstacle",
+        "removal is forgotten",
+        "any file passes",
+        "sweeps pass",
+        "old chains pass",
+    ],
 )
 async def test_check_finds_false_success_with_planted_bug(
     nodes: Nodes, arrange: Arrange, bug: Change, monkeypatch: pytest.MonkeyPatch
