@@ -180,7 +180,7 @@ def _kind_of(cls: Any) -> _Kind | None:
     names = [field.name for field in fields_of(cls)]
     is_struct = hasattr(cls, "__struct_fields__")
     assign = msgspec.structs.force_setattr if is_struct else object.__setattr__
-    has_slots = any(vars(base).get("__slots__") for base in cls.__mro__)
+    has_slots = any(base.__dict__.get("__slots__") for base in cls.__mro__)
     empty = copy if is_struct or has_slots else _copy_dict
     return _Kind(partial(_split_record, names), partial(_build_record, names, assign), empty)
 
