@@ -63,7 +63,7 @@ _BRIEF_WAIT: Final = 2.0
 
 _PAUSE_REASONS: Final = {
     "operator": "an operator has asked for that",
-    "crashes": "one leader after another vanished while it ran",
+    "crashes": "one leader after another vanished or handed over while it ran",
     "full": "there is no room to keep more of its failed commands",
 }
 
