@@ -92,7 +92,8 @@ def test_locks_that_native_threads_share_stay_native_under_gevent() -> None:
 def test_exit_is_silent_if_greenlet_of_native_thread_is_freed_late(start: str) -> None:
     """A thread's greenlet is freed some time after its end. Here that is after gevent is torn down."""
     program = (
-        "import logging, os, sys, threading; from mosaik._util import threads; from mosaik.blocking import loop; "
+        "import logging, os, sys, threading; "
+        "from mosaik._util import threads; from mosaik.blocking import loop; "
         "from gevent import getcurrent, monkey; from mosaik._system.gevent import Latch; "
         "monkey.patch_all(ssl=False); done = Latch(); os.modules = [*sys.modules.values()]; "
         "work = lambda: (threading.current_thread(), setattr(logging, 'kept', getcurrent()), done.set()); "

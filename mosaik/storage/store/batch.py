@@ -47,7 +47,14 @@ from mosaik.primitives.run import Run, runs_of
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import log_metadata_codec
-from mosaik.storage.store.format.segments import EntryLocation, ReadSegments, Segment, find, pack
+from mosaik.storage.store.format.segments import (
+    EntryLocation,
+    ReadSegments,
+    Segment,
+    find,
+    pack,
+    read_valid,
+)
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
 from mosaik.storage.store.state import LogState, starts_before, starts_from, term_at
@@ -370,7 +377,10 @@ class _Draft:
         try:
             following = find(self._read, last.index + 1).entry
         except Corruption:
-            return True  # The next entry is corrupt too, so it is too early to tell.
+            # The next entry is corrupt too, so it is too early to tell. But a torn write with nothing
+            # intact after it is not worth a faulty mark, which keeps the log out of a recovery plan.
+            later = read_valid(self._read, last.index + 2, self.suspect.end)
+            return bool(self.faulty_index) or next(later, None) is not None
         return following.previous == last.checksum
 
     def _remove_from(self, at: int) -> None:

@@ -433,12 +433,16 @@ def test_installed_snapshot_keeps_intact_entries_beyond_it(
     store.close()
 
 
+@pytest.mark.parametrize("corrupt", [[5], [5, 8], [5, *range(8, COUNT + 1)]])
 @pytest.mark.parametrize("installs", [False, True])
-def test_intact_entries_of_tail_beyond_watermark_are_kept(tmp_path: Path, installs: bool) -> None:
+def test_tail_beyond_watermark_is_kept_if_it_has_intact_entries(
+    tmp_path: Path, installs: bool, corrupt: list[int]
+) -> None:
     """The watermark lags, so these entries may have been acknowledged too."""
     stored = SnapshottedLog(tmp_path, COUNT, 2, watermark_lags=True)
     blob = bytearray(stored.disk.cache[LOG, 2])
-    blob[blob.index(stored.run[4].sealed) + PAYLOAD] ^= 1
+    for index in corrupt:
+        blob[blob.index(stored.run[index - 1].sealed) + PAYLOAD] ^= 1
     stored.disk.cache[LOG, 2] = bytes(blob)
     store = stored.open()
     log = store.log(identity())
@@ -449,7 +453,9 @@ def test_intact_entries_of_tail_beyond_watermark_are_kept(tmp_path: Path, instal
     abandon(store)
     store = stored.open()
     assert store.log(identity()).suspect == IndexRange(8, COUNT)
-    assert stored_entries(store, 8) == stored.run[7:]
+    intact = [] if COUNT in corrupt else stored.run[8:]
+    assert stored_entries(store, 9) == intact
+    assert store.catalog.get(LOG).faulty_index == (8 if intact else 0)
     store.close()
 
 
