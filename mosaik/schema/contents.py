@@ -36,5 +36,5 @@ class SpecContents(Node, frozen=True):
 
     @property
     def calls(self) -> Schema:
-        """The schema that describes the arguments in force: `schema`, or else `marked`."""
+        """The schema of the arguments in force. If the spec has no `schema`, the writer's marks give them."""
         return self.schema or self.marked or Schema()

@@ -40,7 +40,7 @@ Renames = Mapping[str, str]
 
 
 def find_renames(old: Schema, new: Schema, history: History) -> Renames:
-    """Map the old tag of each renamed class to its new one. Uses in the log outrank those in queries."""
+    """Map each renamed class's old tag to its new one. In a conflict, rows and results outrank queries."""
     renames = _find(old, new, history, Role.STORED | Role.RETURNED)
     of_queries = _find(renamed_schema(old, renames), new, history, NAMED)
     return renames | {tag: it for tag, it in of_queries.items() if tag not in renames.values()}

@@ -64,7 +64,7 @@ def _covers_all(wide: tuple[Type, ...], narrow: tuple[Type, ...]) -> bool:
 
 
 def steps_of(generic: Container | Reference) -> list[str]:
-    """Return what each type argument adds to a path."""
+    """Return the path suffix of each type argument, such as `[key]` and `[value]` for a dict."""
     if isinstance(generic, Reference) or generic.name == "tuple":
         return [f"[{position}]" for position in range(len(generic.arguments))]
     return ["[key]", "[value]"] if len(generic.arguments) == 2 else ["[item]"]

@@ -243,7 +243,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         object.__setattr__(self, name, value)
 
     def __is_exempt(self, name: str, value: object) -> bool:
-        """Return True if the rules for settings do not apply to this value of an undeclared name."""
+        """Return True if an assignment is no setting: it sets a `Local` or a property, or mocks a method."""
         cls = type(self)
         if name in self.__definition.local or isinstance(getattr(cls, name, None), property):
             return True
@@ -501,7 +501,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         return self._mosaik_runner.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state with a snapshot. An iterator keeps the chunks that follow. See `reset`."""
+        """Replace the state with a snapshot. Any later chunks of an iterator stay unread. See `reset`."""
         self.__require_no_replica("restore()")
         self._mosaik_runner.restore(chunks)
 

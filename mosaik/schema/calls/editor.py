@@ -253,7 +253,11 @@ def time_as_filled(label: str, text: str, cls: Any) -> bytes:
 
 
 def time_as_given(label: str, text: str, cls: Any) -> bytes:
-    """Encode a time as a caller's fingerprint does: outside a union, without the name of its zone."""
+    """Encode a time as the idempotency fingerprint does when the caller has passed it as an argument.
+
+    `label` is the prefix that names the time's class in a union, or "". A time without one is encoded without
+    the name of its zone.
+    """
     if label:
         return time_as_filled(label, text, cls)
     codec = Codec[Any](extended(cls))

@@ -88,7 +88,7 @@ class _Position:
 
     @cached_property
     def layouts(self) -> dict[bool, list[tuple[bytes, "_Fields"]]]:
-        """The records allowed here, each with its leading tag bytes. The key is True for maps."""
+        """The tag bytes and fields of the records allowed here: maps under True, arrays under False."""
         found: dict[bool, list[tuple[bytes, _Fields]]] = {}
         for is_map in False, True:
             records = [it for it in self._records if it.layout.is_array != is_map]

@@ -191,7 +191,7 @@ def _has_hidden_dict(cls: Any) -> bool:
 
 @lru_cache(maxsize=1024)
 def has_identity(cls: Any) -> bool:
-    """Return True if an instance that is in two places must be restored as one object.
+    """Return True if an instance that is referenced twice must be restored as one object.
 
     That holds for a mutable one, and for a frozen record that is declared to hold something mutable or
     its own kind. Other values may be shared with constants of the code, which a restore cannot repeat.

@@ -102,7 +102,7 @@ def _start(
 
 
 def _copy_other(value: Any) -> Any:
-    """Copy a value of a class that has no `Shape`. A view of a dict becomes a list or a dict."""
+    """Copy a value that has no `Shape`. `dict.keys()` and the like become lists, a mapping proxy a dict."""
     items: Any = value
     if isinstance(value, MappingView | MappingProxyType):
         return copy_value(dict(items) if isinstance(value, MappingProxyType) else list(items))

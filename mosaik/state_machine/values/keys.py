@@ -93,7 +93,7 @@ def table_sort_key_of(key: Any) -> bytes:
 
 
 def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
-    """For a key and each item nested in it, yield the sort key's bytes before it, and its kind."""
+    """Yield (the sort key's preceding bytes, the name of its kind) for a key and each item in its tuples."""
     parts: Any = key
     if isinstance(key, tuple):
         yield before, KINDS[_TUPLE]

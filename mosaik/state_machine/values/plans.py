@@ -11,8 +11,8 @@ a subclass or an extra attribute needs no special case.
 
 A value that needs more raises `Unplanned`, and the caller starts again with the stream's classes. That is a
 value that is nested deeply or holds one object twice and, for writing, one with a `defaultdict` or with
-fields to add, or to leave out while they have their default. It is also any value with a fault, so that one
-place words the errors.
+fields to add, or to leave out while they have their default. It is also any value with a fault, so that only
+the `Writer` and the `Reader` word errors.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -166,7 +166,10 @@ class Table(MutableMapping[K, V]):
         ]
 
     def _is_stray(self, sort_key: bytes, kinds: set[str], has_own_kind: bool) -> bool:
-        """Return True if a row's key has another kind than a bound, and no declared union explains that."""
+        """Return True if a row's key, whose type differs from a range bound's, makes that range an error.
+
+        It does not if the declared key type allows the key, as a union may.
+        """
         if self._key_type is None:
             return not has_own_kind or KINDS[MEMBER] in kinds
         return not self._key_type.has_sort_key(self._key_at(sort_key), sort_key)

@@ -1,4 +1,4 @@
-"""`MisfitSearch`: finds a stored value that some code cannot read. It needs only that code's schema."""
+"""`MisfitSearch`: finds a stored value that a given release cannot read, from that release's schema alone."""
 
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -286,7 +286,10 @@ class Definition:
 
     @cached_property
     def converting_calls(self) -> frozenset[type]:
-        """The call classes of the commands and tasks with an enum that accepts unknown values."""
+        """The classes of the commands and tasks whose decoding may replace an unknown enum value.
+
+        An enum does that if it has `_missing_`, or is a flag with the boundary `CONFORM` or `EJECT`.
+        """
         return frozenset(cls for cls, each in self._logged.items() if each.may_convert)
 
     def undeclared_name(self, call: bytes) -> str:
@@ -365,7 +368,7 @@ class Definition:
         return self.described(NEVER if version >= self._version else version, untagged).trees
 
     def commands_under(self, spec: MachineSpec) -> Calls:
-        """Return this code's commands, without the class tags that the given machine spec lacks."""
+        """Return the `Calls` of this code's commands, which send only the class tags that `spec` has."""
         return self.command_calls.tagged_like(spec.version, recorded_trees(spec))
 
     def periods(self, spec: MachineSpec) -> dict[str, int | Cron | None]:
@@ -434,7 +437,7 @@ class Definition:
         return UNVERSIONED if version >= self._version else version
 
     def marked_schema(self, added_by: int, retired_by: int) -> Schema:
-        """Return the state's schema with the additions up to one version and retirements up to another."""
+        """Return the state's schema by the marks: `Since` up to `added_by`, `Retired` up to `retired_by`."""
         return self.described(added_by).schema.state.without_retired(self.drops(retired_by))
 
     def row_schema(self, spec: MachineSpec) -> RowSchema:

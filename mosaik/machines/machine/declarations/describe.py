@@ -1,4 +1,7 @@
-"""Derive the `Schema` of a `Machine` from its classes. Only marked fields have their factories called."""
+"""Derive the `Schema` of a `Machine` from its classes.
+
+A field's default factory is called only if the field has a mark, such as `Since`.
+"""
 
 # This module inspects arbitrary classes, whose members no type checker knows.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
@@ -138,7 +141,7 @@ def describe(
 
 
 def options_of(state: DeclaredState, container: Any) -> Options | None:
-    """Describe how a dict or deque behaves. Return None for any other value."""
+    """Return a container's kind with its `maxlen` or default factory, or None if it is no dict or deque."""
     kind = type(container).__name__
     if type(container) is deque:
         return Options(kind, container.maxlen)
@@ -245,14 +248,14 @@ class _Describer:
         )
 
     def _field(self, field: RecordField) -> Field:
-        # With postponed annotations, a `TypedDict` does not know which of its keys are marked.
-        mark = get_origin(field.annotation)
+        # With postponed annotations, a `TypedDict` does not know which of its keys are optional.
+        qualifier = get_origin(field.annotation)
         is_listed = field.name in getattr(self._owner, "__optional_keys__", ())
         return Field(
             self._type(field.annotation),
             label="" if field.name == field.stored_name else field.name,
             retired=_retired(field.annotation),
-            is_optional=mark is NotRequired or (is_listed and mark is not Required),
+            is_optional=qualifier is NotRequired or (is_listed and qualifier is not Required),
             is_compared=field.name not in ignored_fields(self._owner),
             is_excluded=field.name in excluded_fields(self._owner),
         )

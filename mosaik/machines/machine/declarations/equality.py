@@ -47,7 +47,10 @@ def _owner_of_eq(cls: Any) -> Any:
 
 
 def compares_as(name: str, member: Enum) -> str:
-    """Return what an enum member equals as a key, when its value is not saved; see `Member`."""
+    """Return `Member.compares_as`, the text that identifies an enum member as the key of a container.
+
+    That is the sort key of a tuple or UUID member, the original's stored name for an alias, and otherwise "".
+    """
     if isinstance(member, tuple | UUID):
         with suppress(TypeError):
             return f"the bytes {sort_key_of(member).hex()}"

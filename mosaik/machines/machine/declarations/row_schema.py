@@ -67,8 +67,11 @@ class RowSchema(NamedTuple):
                 for field in (*fields_of(cls), *private_fields_of(cls)):
                     yield StoredField(cls, tag, field, field.stored_name in known)
 
-    def with_marks(self, version: int, stored: Schema) -> "RowSchema":
-        """Return a copy for one step of a migration, in which the rows may hold the schema `stored`."""
+    def with_stored(self, version: int, stored: Schema) -> "RowSchema":
+        """Return a copy which assumes that the rows have the schema `stored` at `version`.
+
+        A migration passes the schema that the marks in this code give for that version.
+        """
         return self._replace(version=version, stored=stored, recorded_tags={})
 
 

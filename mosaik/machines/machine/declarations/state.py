@@ -109,7 +109,7 @@ class Attribute:
         return attribute
 
     def stored(self, value: Any) -> Any:
-        """Return a value in the form in which the machine holds it."""
+        """Convert a value to the class that this attribute uses, such as a set to a `StableSet`."""
         cls = self._stored_as
         return value if cls is None or type(value) is cls else cls(value)
 

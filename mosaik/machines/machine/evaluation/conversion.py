@@ -165,7 +165,7 @@ class PendingConversion:
         elements.convert_value = partial(self.to_code.row_value, name, access=access)
 
     def as_stored(self, changes: list[Change], access: Access) -> Iterator[Change]:
-        """Yield a command's changes in the stored types, except those that would not convert back."""
+        """Yield each change in the stored types, or as it is if reading it back would give another value."""
         heads = access.rows.heads
         kinds = {name: heads[name][0] for name in self.names & heads.keys()}
         for change in changes:

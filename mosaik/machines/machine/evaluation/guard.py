@@ -1,4 +1,4 @@
-"""`SchemaGuard`: fails a call that reads or stores a value which this code or the schema in force lacks."""
+"""`SchemaGuard`: fails a call that uses a value which this code or the schema in force does not allow."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -100,7 +100,11 @@ class SchemaGuard:
 def require_not_omitted(
     omitted: Mapping[Any, Mapping[str, Any]], cls: Any, field: RecordField, value: Any
 ) -> None:
-    """Refuse a stored value that equals a pending field's default, since saving would then omit it."""
+    """Raise `AdditionNotInForce` if saving a record would lose the value of one of its extra fields.
+
+    `value` was stored as an extra field or attribute, which this code now declares as `field`. Until that
+    field is in force, a row omits it whenever it equals its default.
+    """
     defaults = omitted.get(cls, {})
     if (
         field.retired == NEVER

@@ -52,7 +52,7 @@ class Outside:
         )
 
     def read(self, where: str, peek: Callable[[Callable[[Any], Any]], Any]) -> Any:
-        """Return a read-only copy of an attribute. `peek` applies a function to its value."""
+        """Return a read-only copy of the attribute `where`. `peek(f)` must return `f(its value)`."""
         access, key = self._run_at_risk(), (where, get_ident())
         # One copy per attribute and thread bounds the memory. A modified one stays, to fail the run.
         if access is not None and key in access.lent:

@@ -191,7 +191,7 @@ class Preparation:
         is_foreign = spec.version == self._old.spec.version and not is_own
         if not is_foreign:
             marked = definition.marked_schema(spec.version, retired_by)
-            schema = schema.with_marks(spec.version, marked)
+            schema = schema.with_stored(spec.version, marked)
         return Workspace(
             definition.state, schema, self._defaults, drops, checks_writes=True, is_migrating=True
         )

@@ -246,7 +246,7 @@ class Runner:
         return checked
 
     def with_earliest_keys(self, payloads: list[bytes]) -> list[bytes]:
-        """Recompute the fingerprints of idempotency keys; see `CommandsInForce.with_earliest_keys`."""
+        """Give each command with an idempotency key its fingerprint from before any argument was added."""
         return self.commands.with_earliest_keys(payloads)
 
     def encode_deferred(self, call: object, version: int, verb: str) -> bytes:
@@ -323,7 +323,7 @@ class Runner:
         self._plain[name] = assigned_form(attribute, value, self._workspace.key_types)
 
     def calling(self, where: str, arguments: Iterable[Any]) -> AbstractContextManager[None]:
-        """Return the context manager for a command that is called as a method, or raise `ConfigError`."""
+        """Return the context manager around a direct call such as `self.put()`, or refuse the call."""
         if (transaction := self.current.transaction) is None:
             if self.query_context is None:
                 return nullcontext()

@@ -56,7 +56,7 @@ class StaleHeaders:
     ) -> None:
         retired = {
             each.key: each.field.stored_name
-            for each in old.with_marks(0, old.code).fields()
+            for each in old.with_stored(0, old.code).fields()
             if each.field.retired <= drops
         }
         in_force = retired.keys() & {each.key for each in old.fields() if each.is_in_force}
@@ -83,7 +83,7 @@ class StaleHeaders:
 
     @property
     def may_be_urgent(self) -> bool:
-        """False if only a row with an encoded key can be urgent; see `is_urgent`."""
+        """True if a row's value may make it `is_urgent`. Its key may do so even if this is False."""
         return bool(self._urgent or self._with_extra)
 
     def is_urgent(self, key: Cell, cell: Cell) -> bool:

@@ -1,4 +1,4 @@
-"""Apply the end of a task in one log entry with the command that follows it, so that it runs once."""
+"""End a task and run its returned or `on_failure` command in one log entry, so that the command runs once."""
 
 from collections.abc import Callable
 from typing import Any, Final

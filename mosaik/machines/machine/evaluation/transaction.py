@@ -359,7 +359,7 @@ class Transaction:
         return changes + intern_headers(self.access.rows, self.access.headers)
 
     def small_default(self, name: str) -> list[Change]:
-        """Return the changes that would store a default in empty rows, or none if it is large."""
+        """Return the changes that store an attribute's default as rows, or [] if that default is large."""
         return [] if is_large(self._workspace.attributes[name].default) else self.default_rows(name)
 
     def default_rows(self, name: str) -> list[Change]:

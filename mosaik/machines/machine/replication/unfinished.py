@@ -1,4 +1,4 @@
-"""What the unfinished work of a `Machine` keeps of deleted rows, for a purge.
+"""For a purge, erase or report the deleted data that unfinished sweeps, timers and tasks still contain.
 
 Commands drop what the work does not need: the keys in the progress of sweeps, the traces of timers that are
 gone, and the earlier errors of tasks that will run again. The rest fails the purge. That is any sweep, since
@@ -25,7 +25,10 @@ from mosaik.schema.calls.names import name_in
 
 
 def erasing_commands(rows: Rows) -> list[object]:
-    """Return the commands that drop what can be dropped. It reads all tasks, so use a fork and a thread."""
+    """Return the commands that erase deleted keys from sweeps and traces, and earlier errors from tasks.
+
+    It reads all tasks, so call it on a fork and in another thread.
+    """
     commands: list[object] = [DropStaleKeys(sweep=key) for key, _ in sweeps_in(rows)]
     traces = rows.collections[TIMER_TRACES].scan() if TIMER_TRACES in rows.collections else ()
     stale = [it for sort_keys, _, _ in traces for it in sort_keys if is_stale_trace(rows, it)]
@@ -38,7 +41,7 @@ def erasing_commands(rows: Rows) -> list[object]:
 def describe_failures(rows: Rows) -> Iterator[str]:
     """Yield a text with a remedy for each function or command with failed or cancelled work."""
     store = TaskStore(rows)
-    tasks = Counter(task.name for task in store.all() if _keeps_failure(store, task))
+    tasks = Counter(task.name for task in store.all() if _blocks_purge(store, task))
     for name, count in sorted(tasks.items()):
         yield (
             f"failed tasks of {name} ({count:,}) keep their arguments and errors; run `mosaik task "
@@ -57,8 +60,12 @@ def describe_failures(rows: Rows) -> Iterator[str]:
         )
 
 
-def _keeps_failure(store: TaskStore, task: TaskState) -> bool:
-    """A task without data that has failed only by its purge must not fail all later purges."""
+def _blocks_purge(store: TaskStore, task: TaskState) -> bool:
+    """Return True if a task fails a purge, because it has failed or its last command is not yet applied.
+
+    A task without arguments, key or queue that failed with `PurgeIncomplete` is exempt. It contains no data,
+    and would otherwise fail all later purges.
+    """
     if task.owes_command or not task.has_failed:
         return task.owes_command
     has_arguments = len(msgspec.msgpack.decode(store.call_of(task))) > 1

@@ -15,7 +15,7 @@ need no lock, because eviction only drops a reference to the columns.
 
 A page that cannot be written stays in memory, beyond the budget. A page that cannot be read raises
 `UnreadablePage`. The application may catch that, and so may code that turns the application's errors into
-results. So no handler is relied on: the two places where a result leaves the rows ask the pool whether any
+results. So no handler is relied on: the two points where a result leaves the rows ask the pool whether any
 read has failed. They are `Runner.query`, and the leader's `Evaluator` with its `Tip`.
 """
 

@@ -427,7 +427,7 @@ def retry(store: TaskStore, task: TaskState, now_ms: int) -> None:
 
 
 def has_erasable_error(task: TaskState) -> bool:
-    """Return True if a task will run again, and only shows the text of an earlier error."""
+    """Return True if a task that will run again still has an earlier error's text, which a purge erases."""
     is_needed = task.has_failed or task.owes_command
     return bool(task.error) and not is_needed and not task.error.endswith(_ERASED)
 

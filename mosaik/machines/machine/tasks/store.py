@@ -242,7 +242,7 @@ def change_stamp(rows: Rows) -> object:
 
 
 def data_stamp(rows: Rows) -> object:
-    """Return a value that stays equal only while nothing changes but the progress of tasks."""
+    """Return a token that changes with every write to the rows, except those to task states and leases."""
     progress = STATES, _INDEX, _LEASES
     heads = {name: head for name, head in rows.heads.items() if name not in progress}
     collections = {name: it for name, it in rows.collections.items() if name not in progress}

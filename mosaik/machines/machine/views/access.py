@@ -131,7 +131,7 @@ class Access:
                 raise written_by_thread(f"modified its copy of {where}")
 
     def require_sound_verdict(self, rejection: Exception) -> None:
-        """Raise any pending `failure` instead of accepting a rejection, unless that rejection caused it."""
+        """Raise any `failure`, even if the call caught it and rejected, unless `rejection` caused it."""
         if self.failure is not None and self.failure.__cause__ is not rejection:
             raise self.failure
 

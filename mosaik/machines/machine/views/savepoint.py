@@ -20,7 +20,7 @@ from mosaik.state_machine.values.object_state import states_within
 
 
 class Savepoint:
-    """The steps that undo one inner call. Instances of the class `views` add their own steps."""
+    """The steps that undo one inner call. `views` is the class of views, which add their own undo steps."""
 
     __slots__ = ("_check", "_seen", "_views", "steps")
 

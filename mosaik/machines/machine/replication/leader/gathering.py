@@ -42,7 +42,7 @@ class Gathering:
         self._resting_until = -inf
 
     def expect(self, commands: int, commit_seconds: float, now: float) -> None:
-        """Set how many concurrent commands to wait for, after one from another process was proposed."""
+        """Set how many commands the next batch waits for. Call it after proposing a remote command."""
         if now >= self._resting_until:
             self._expected = commands
             limit = min(_MAX_WAIT_COMMITS * commit_seconds, MAX_WAIT)

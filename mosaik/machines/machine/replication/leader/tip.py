@@ -272,7 +272,10 @@ class Tip(Executor):
             self._remember_slow(identity)
 
     def _hindrance(self, command: object, error: BaseException) -> Hindrance | None:
-        """Return a `Hindrance` if a command that is not new has failed only because of a deployment."""
+        """Return why a command that worked before a deployment now fails, or None for any other failure.
+
+        Either this code cannot read a stored row, or the command needs an addition that is not yet in force.
+        """
         if isinstance(command, InternalCommand):  # Its failure schedules its next attempt.
             return None
         if isinstance(error, CodecError) and isinstance(error.__cause__, RowDoesNotFit):

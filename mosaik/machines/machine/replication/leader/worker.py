@@ -78,7 +78,7 @@ _LEASE: Final = 8.0
 
 @dataclass(slots=True)
 class _Run:
-    """A task that this leader is running. ``timer`` is its timeout, and later retries its ``outcome``."""
+    """A task that this leader is running. ``timer`` fires its timeout, or proposes its ``outcome`` again."""
 
     execution: Execution
     timer: asyncio.TimerHandle | None = None
@@ -287,7 +287,11 @@ class TaskWorker:
         return ExtendLease(term, round(seconds * 1000))
 
     def _delayed_leases(self, store: TaskStore, term: int) -> list[int]:
-        """Return the terms whose lease the leader extends, because a turn in a purge blocks renewals."""
+        """Return the earlier terms whose leases this leader extends before it ends the runs that have none.
+
+        These are the terms of its own leased runs. While a connected member purges its files, they are all
+        terms with a lease, because that member cannot renew one.
+        """
         port, holder = self._port, self._applier.sessions.purge.holder
         if holder is not None and port.bonds.contains_peer(holder.peer):
             return sorted(store.leases().keys() - {term})
@@ -310,7 +314,10 @@ class TaskWorker:
                 await asyncio.sleep(_RENEWAL_INTERVAL)
 
     def _follow_leased_runs(self) -> None:
-        """Call it directly after a renewal. At other times, the rows may be older than the runs."""
+        """Forget the runs that the rows no longer have, and stop those that are being cancelled.
+
+        Call it only directly after a lease renewal. At other times, the rows may be older than the runs.
+        """
         if not self._applier.is_readable:
             return
         store = TaskStore(self._runner.rows)
@@ -354,7 +361,10 @@ class TaskWorker:
 
     @asynccontextmanager
     async def _waiting_for_purge(self, run: _Run) -> AsyncGenerator[int]:
-        """See `PurgeWait`. A rerun gets the index of the previous run's call, unless data has changed."""
+        """Record that a run waits for a purge, and yield the log index after which that purge must begin.
+
+        A rerun reuses the previous run's index unless data has changed since. This implements `PurgeWait`.
+        """
         task, index = run.execution.task, self._applier.applied
         stamp, run.stamp = run.stamp, None
         if task.purge_call is not None and stamp == data_stamp(self._runner.rows):
@@ -370,7 +380,10 @@ class TaskWorker:
 
     @contextmanager
     def _pausing_timeout(self, run: _Run) -> Generator[None]:
-        """A purge takes longer as the state grows, and a retry after a timeout would begin another."""
+        """Pause a run's timeout while it waits for a purge.
+
+        A purge takes longer as the state grows, and a retry after a timeout would begin another.
+        """
 
         def is_timed() -> bool:
             return not run.purge_calls and run.outcome is None and self._is_current(run)
@@ -421,7 +434,7 @@ class TaskWorker:
             self._port.turns.request()
 
     def _wait_for_release(self, run: _Run) -> None:
-        """Return a run without using up an attempt, and hold back its task until the changed file matches."""
+        """End a run without using up an attempt, and delay its task until a code file matches again."""
         task, path = run.execution.task, run.execution.differing_file
         if self._port.failures.is_news((task.name, WaitingFunctions)):
             template = "%s: task %s waits until %s is deployed or restored"
