@@ -1,7 +1,7 @@
 """The members' side of `mosaik.Client` and `mosaik.Operator`.
 
 `acceptor` authenticates each new link. It passes a client to the `service` of its group, which keeps one
-`connection` per client. `wire` defines that protocol, and `outcomes` the encoding of results and errors.
+`connection` per client. `wire` defines that protocol, and `outcome_codec` the encoding of results and errors.
 
 An operator's link carries one of the `operations`, as `operator_protocol` describes.
 """

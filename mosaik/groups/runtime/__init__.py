@@ -9,6 +9,7 @@
 * `log` opens, writes and repairs the log.
 * `state` and `activity` hold what the application can observe.
 * `changes` and `backup` are operations on a running group that take several steps.
+* `shipping` runs the continuous backup, and `purge` erases deleted data from the members.
 
 Everything here runs on the event loop. Only the store's blocking calls run on another thread.
 docs/explanation/architecture.md follows a command through these parts.

@@ -3,4 +3,6 @@
 * `state_machine` has the base class. `calls` and `context` have the types of its arguments.
 * `events`, `holds` and `keys` are the events that a machine may publish, and how readers select them.
 * `isolation` shields a machine from context variables, and `factory` creates one from its name.
+* `call_health` and `error_site` describe slow and failing calls.
+* `returned` is the interface through which the results and events of a `Machine` are read.
 """

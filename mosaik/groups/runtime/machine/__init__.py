@@ -4,4 +4,8 @@
 * `kind` is the interface to the two kinds of machine, and `kind_choice` selects one.
 * `replay/` is the kind that runs every command on every member.
 * `executor` decides with the `session_table` which commands count. `columns` is its input.
+* `idempotency` and `keys/` are the idempotency keys, and `purge_state` is the state of purges.
+* `versions/` puts new versions and schemas in force, and `watchers` serves the readers of events.
+* `pacing` decides when entries are applied, and `row_storage` where the rows of a `Machine` are kept.
+* `call_failures`, `sweep_reports` and `task_reports` describe the machine's work to operators.
 """

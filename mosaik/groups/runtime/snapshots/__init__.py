@@ -6,4 +6,7 @@
 * `contents` turns the session table and the state machine into chunks and back.
 * `digests` aligns the members' snapshots, and compares their states there.
 * `transfer` decides when to get a snapshot from a peer. `download` and `upload` move its bytes.
+* `restore` finds a usable snapshot, and `resume` serves a machine that keeps its own durable state.
+* `rescue` saves the applied state of a member whose log no longer holds it.
+* `page_files` owns the file of rows and idempotency keys, and its checkpoints.
 """

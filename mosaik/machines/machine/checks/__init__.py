@@ -1,5 +1,6 @@
 """Checks stored values against a `Schema`. Nothing in this package uses a class of the application.
 
 * `stored` parses a cell, and `misfits` finds the parts of a value that a schema does not allow.
-* `difference` finds the values that one schema allows and another does not. `outline` saves it most walks.
+* `difference` finds the values that one schema allows and another does not. `outline` speeds that up.
+* `search` looks through all rows for one that some code cannot read.
 """

@@ -3,6 +3,8 @@
 * `kind` is what the runtime sees of it. It builds the parts below.
 * `leader/` runs commands, migrations and timers.
 * `executor` applies the logged effects, with the `migration_parts`.
-* `code` compares the class with the specs in the log.
+* `code` compares the class with the machine specs in the log, and `spec_builder` makes the next one.
+  `default_edits` checks the defaults in the class.
+* `paging` moves rows to a file, and `unfinished` finds what tasks and timers keep from a purge.
 * `applied_tasks` is what an operator sees of the tasks.
 """

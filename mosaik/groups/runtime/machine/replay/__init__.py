@@ -3,4 +3,5 @@
 * `kind` is what the runtime sees of it. It builds the parts below.
 * `executor` calls the machine.
 * `leader` appends commands as they are, and runs the machine's timers with a `clock`.
+* `repeats` lets the leader log a repeated command without its payload.
 """

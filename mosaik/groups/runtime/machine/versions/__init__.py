@@ -17,4 +17,5 @@ migrated by the leader alone; see `mosaik.machines.machine.replication.leader.mi
 * `fitness` tells how well this node's code suits the schema in force, and so whether it should lead.
 * `deferral` decides which commands wait for a new schema or another leader.
 * `code` compares the log's specs with this node's code.
+* `failure` tells the members why a spec did not come into force.
 """

@@ -6,4 +6,6 @@
 * `alarm` proposes the timers and tasks that are due.
 * `worker` runs the tasks.
 * `owner` connects them to the event loop and the consensus core.
+* `readiness` checks the rows before a schema changes, while commands go on.
+* `fairness`, `gathering` and `start_pacer` affect only speed. `tracing` and `trace_rows` serve traces.
 """
