@@ -14,10 +14,10 @@ import pytest
 
 from mosaik import CommandFailed, Machine, Rejected, Since, Table, command
 from mosaik.cli import main
-from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.evaluation import parts
+from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.state import EnumMember, NoValue, Record, StateReader, changes
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay
@@ -133,7 +133,7 @@ async def run_depot(directory: Path, seed: int, patch: pytest.MonkeyPatch) -> Se
 
     patch.setattr(MachineHost, "_on_applied", record)
     patch.setattr(parts, "_PART_BYTES", 64)
-    returns(Executor._must_yield, True).plant(patch)  # One entry is applied at a time.
+    returns(EffectsExecutor._must_yield, True).plant(patch)  # One entry is applied at a time.
     for phase, machine in enumerate([Depot, Depot2, Depot2]):
         if phase == 2:
             force_new_cluster(node)
