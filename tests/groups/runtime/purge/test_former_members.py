@@ -4,6 +4,7 @@ import pytest
 
 from mosaik.errors import UnknownMember
 from mosaik.groups.runtime.machine import purge_state
+from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.purge_state import (
     MAX_FORMER,
     Begin,
@@ -12,12 +13,13 @@ from mosaik.groups.runtime.machine.purge_state import (
     PurgeState,
     TurnOutcome,
 )
-from mosaik.groups.runtime.purge import member as purge_member
+from mosaik.groups.runtime.purge.member import Purger
 from mosaik.groups.runtime.purge.progress import report_purge
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from tests.groups.runtime.purge.nodes import Nodes
 from tests.groups.runtime.purge.people import MARK, holders
+from tests.planting import edits, skips
 
 
 def member(number: int, store: int = 0, *, volatile: bool = False) -> Member:
@@ -114,7 +116,7 @@ async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
     group, peer = nodes.groups["lmdb"], nodes.networks["sqlite"].peer
     await nodes.stop("sqlite")
     await group.purge()
-    monkeypatch.setattr(group._running.host.applier, "advance", lambda *_: None)
+    skips(Applier.advance).plant(monkeypatch)
     await group.remove(peer)
     assert not group._running.purger.state.former
     assert (await report_purge(group._running)).outstanding == (peer.hex(),)
@@ -135,7 +137,9 @@ async def test_member_that_leaves_erases_its_files_and_is_not_listed(nodes: Node
 async def test_search_finds_mark_if_a_leaving_member_keeps_its_free_space(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(purge_member, "erase_free_space", lambda _: True)
+    edits(Purger.erase_after_leaving, "partial(erase_free_space, opened.store)", "bool").plant(
+        monkeypatch
+    )
     with pytest.raises(AssertionError, match="left the mark behind"):
         await check_leave(nodes)
 
