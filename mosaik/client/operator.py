@@ -71,12 +71,14 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.purge.progress import (
     UNLISTED,
     PurgeReport,
     follow_purge,
     unconfirmed_purge,
 )
+from mosaik.groups.runtime.purge.unfinished import wait_for_sweeps
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.groups.tasks import Tasks
@@ -464,6 +466,11 @@ class Operator:
             on_progress: Called with a report several times per second.
             backups: Also delete the older objects of the continuous backup, as in `Group.purge`.
         """
+
+        async def current_sweeps() -> Sequence[SweepReport]:
+            return (await self.status()).sweeps
+
+        await wait_for_sweeps(current_sweeps)
         index = await self._change(operations.BeginPurge(bool(backups)), int)
         clock = asyncio.get_running_loop().time
 

@@ -287,7 +287,8 @@ class BeginPurge(_Operation, frozen=True, tag=32):
     backups: bool = False
 
     async def run(self, running: RunningGroup) -> int:
-        return await begin_purge(running, backups=self.backups)
+        # A request has a timeout, so the operator has waited for the sweeps itself.
+        return await begin_purge(running, backups=self.backups, waits=False)
 
 
 class GetPurge(_Operation, frozen=True, tag=33):

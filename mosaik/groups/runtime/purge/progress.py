@@ -11,11 +11,12 @@ from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.groups.runtime.backup_reports import BackupPurgeReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.purge_state import Begin, Forget, PurgeState
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.purge.member import POLL, limit_texts
-from mosaik.groups.runtime.purge.unfinished import prepare_unfinished_work
+from mosaik.groups.runtime.purge.unfinished import prepare_unfinished_work, wait_for_sweeps
 from mosaik.groups.runtime.snapshots.store_choice import why_no_snapshots
 from mosaik.groups.runtime.state import FENCED
-from mosaik.groups.runtime.timers import catch_up
+from mosaik.groups.runtime.timers import catch_up, list_sweeps
 from mosaik.primitives.membership import Replica
 
 #: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
@@ -94,8 +95,13 @@ def _require_snapshots(running: RunningGroup) -> None:
         )
 
 
-async def begin_purge(running: RunningGroup, *, backups: bool = False) -> int:
-    """Log the beginning of a purge, and return its index."""
+async def begin_purge(running: RunningGroup, *, backups: bool = False, waits: bool = True) -> int:
+    """Log the beginning of a purge, and return its index. It first `waits` for running sweeps."""
+
+    async def current_sweeps() -> list[SweepReport]:
+        await catch_up(running)
+        return list_sweeps(running)
+
     _require_snapshots(running)
     if backups and running.shipper is None:
         raise ConfigError(
@@ -103,6 +109,8 @@ async def begin_purge(running: RunningGroup, *, backups: bool = False) -> int:
             "purge without that option"
         )
     try:
+        if waits:
+            await wait_for_sweeps(current_sweeps)
         await catch_up(running)
     except QueryOffline as error:
         raise Offline(f"the purge has not begun: {error}") from error

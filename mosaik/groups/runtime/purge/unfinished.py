@@ -1,16 +1,50 @@
-"""Before a purge begins, erase what unfinished work can spare, and name the rest."""
+"""Before a purge begins, let running sweeps end, erase what other work can spare, and name the rest."""
 
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
 from mosaik.groups.runtime.timers import list_sweeps
 
+#: Seconds between two looks at the sweeps, and for which a purge waits although none of them advances.
+_POLL: Final = 0.2
+_PATIENCE: Final = 10.0
 _REMEDIES: Final = {
     "index": "correct the rows that `mosaik status` names, or deploy code without that index",
     "deletion": "remove the cause that `mosaik status` shows",
     "backfill": "remove the cause that `mosaik status` shows, or run `mosaik timer cancel`",
 }
+
+
+async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -> None:
+    """Wait for the sweeps that are running now, for as long as they advance. They may be deleting rows.
+
+    Reports have no keys, so a sweep is followed by its name and its progress. One that starts later is behind
+    that, and is not waited for.
+    """
+    clock = asyncio.get_running_loop().time
+    sweeps = await ask()
+    followed = {(each.kind, each.name): 0 for each in sweeps if each.kind != "check"}
+    deadline = clock() + _PATIENCE
+    while (progress := _progress_of(sweeps, followed)) and clock() < deadline:
+        if progress != followed:
+            followed, deadline = progress, clock() + _PATIENCE
+        await asyncio.sleep(_POLL)
+        sweeps = await ask()
+
+
+def _progress_of(
+    sweeps: Sequence[SweepReport], followed: dict[tuple[str, str], int]
+) -> dict[tuple[str, str], int]:
+    """Return by kind and name the rows that the slowest of the followed sweeps has visited."""
+    progress: dict[tuple[str, str], int] = {}
+    for sweep in sweeps:
+        name = sweep.kind, sweep.name
+        if not sweep.fault and name in followed and sweep.done >= followed[name]:
+            progress[name] = min(sweep.done, progress.get(name, sweep.done))
+    return progress
 
 
 async def prepare_unfinished_work(running: RunningGroup) -> list[str]:

@@ -21,7 +21,13 @@ async def greet(run: TaskRun, key: str) -> None:
     raise Rejected("unknown") if key else LookupError(MARK)
 
 
-class Accounts(Machine, name="accounts", tasks=[greet]):
+@task(attempts=1)
+async def expire_and_purge(run: TaskRun) -> None:
+    await run.group.execute(Accounts.expire())
+    await run.group.purge()
+
+
+class Accounts(Machine, name="accounts", tasks=[greet, expire_and_purge]):
     rows: Table[str, Account] = Table()
 
     @command
@@ -52,6 +58,18 @@ class Accounts(Machine, name="accounts", tasks=[greet]):
     @command
     def count(self, start: str | None = None) -> None:
         self.context.start(Accounts.visit(), key="count", start=start)
+
+    @command
+    def night_falls(self) -> None:
+        expire_and_purge.enqueue()
+
+    @command
+    def expire(self) -> None:
+        self.context.start(Accounts.drop(), key="expire")
+
+    @backfill(over="rows")
+    def drop(self, key: str, row: Account) -> None:
+        del self.rows[key]
 
     @backfill(over="rows")
     def visit(self, key: str, row: Account) -> None:

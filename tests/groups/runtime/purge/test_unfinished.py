@@ -7,6 +7,8 @@ from typing import Any, Final
 
 import pytest
 
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
+from mosaik.groups.runtime.purge.unfinished import wait_for_sweeps
 from mosaik.groups.runtime.timers import list_sweeps
 from mosaik.machines.machine.declarations.schedule import TIMER_TRACES
 from mosaik.machines.machine.replication import unfinished
@@ -130,6 +132,54 @@ async def test_stopped_index_build_keeps_its_cursor_with_planted_bug(
     group = await stop_index_build_at_mark(nodes)
     assert not (await group.purge()).is_complete
     assert holders(nodes.directory)
+
+
+async def purge_in_task(nodes: Nodes, group: Any) -> bool:
+    await group.execute(Accounts.night_falls())
+    while (tasks := await group.tasks.list()) and not tasks[0].error:
+        await asyncio.sleep(0.05)
+    return not tasks
+
+
+async def purge_as_operator(nodes: Nodes, group: Any) -> bool:
+    async with nodes.operator() as operator:
+        await operator.status()
+        await group.execute(Accounts.expire())
+        return (await operator.purge()).is_complete
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("purge", "has_bug"),
+    [(purge_in_task, False), (purge_as_operator, False), (purge_in_task, True)],
+)
+async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
+    nodes: Nodes, purge: Any, has_bug: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if has_bug:
+        edits(wait_for_sweeps, "clock() < deadline", "False").plant(monkeypatch)
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.fill())
+    assert await purge(nodes, group) != has_bug
+    assert has_bug or not holders(nodes.directory)
+
+
+@pytest.mark.parametrize(
+    ("progress", "looks"),
+    [([5, 9, 20, 0, 7], 4), ([5] * 100, 12)],
+    ids=["a later one has the same name", "it does not advance"],
+)
+async def test_wait_for_sweeps_is_bounded(
+    progress: list[int], looks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.groups.runtime.purge.unfinished._POLL", 1.0)
+    left = [*progress]
+
+    async def ask() -> list[SweepReport]:
+        return [SweepReport(kind="backfill", name="drop", done=left.pop(0), total=30)]
+
+    await wait_for_sweeps(ask)
+    assert 1 < len(progress) - len(left) <= looks
 
 
 async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(nodes: Nodes) -> None:

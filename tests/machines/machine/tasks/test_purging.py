@@ -14,11 +14,10 @@ from mosaik.groups.runtime.purge.member import Purger
 from mosaik.machines.machine.replication.leader import worker as worker_module
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks import lifecycle
-from mosaik.machines.machine.tasks.store import data_stamp
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office
-from tests.planting import edits, returns
+from tests.planting import edits
 from tests.waiting import until
 
 #: No test outlasts it, so none passes if a purge waits for the task that has called it.
@@ -256,7 +255,10 @@ async def test_rerun_joins_its_purge_unless_it_has_changed_data(
 async def test_rerun_that_has_deleted_joins_with_planted_bug(
     nodes: Nodes, purges: set[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    returns(data_stamp, "unchanged").plant(monkeypatch)
+    def constant(_: object) -> str:
+        return "unchanged"
+
+    monkeypatch.setattr(worker_module, "data_stamp", constant)
     assert await purges_after_restart(delete_and_purge, nodes, purges, monkeypatch) == 1
 
 
