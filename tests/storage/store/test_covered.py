@@ -14,6 +14,7 @@ from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage import Change
 from mosaik.storage.store.format.segments import HEAD_SIZE
+from mosaik.storage.store.maintenance import clear_faulty
 from mosaik.storage.store.store import EngineStore
 from tests.storage.store.test_faulty_entries import (
     COUNT,
@@ -497,4 +498,17 @@ def test_crash_during_install_keeps_intact_entries_beyond_snapshot(
     store = stored.open()
     assert store.log(identity()).suspect == IndexRange(8 if commits else 5, COUNT)
     assert stored_entries(store, 8) == stored.run[7:]
+    store.close()
+
+
+def test_offline_repair_restores_entries_kept_beyond_installed_snapshot(tmp_path: Path) -> None:
+    stored = StoredLog(tmp_path, 5)
+    store = stored.mark_faulty(5)
+    store.log(identity()).write(install_at(end_of(stored.run[:7])))
+    store.close()
+    store = stored.open()
+    assert clear_faulty(store, LOG)
+    log = store.log(identity())
+    assert (log.get_range(0, 99), log.suspect) == (stored.run[7:], None)
+    store.verify(log)
     store.close()
