@@ -19,6 +19,8 @@ from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import Configuration, Member, Replica, Role
 from tests.groups.runtime.purge.nodes import Nodes
 from tests.groups.runtime.purge.people import MARK, holders
+from tests.groups.runtime.snapshots.harness import ONE as INCREMENT
+from tests.groups.runtime.snapshots.test_resume import Durable
 from tests.planting import edits, skips
 
 
@@ -120,6 +122,22 @@ async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
     await group.remove(peer)
     assert not group._running.purger.state.former
     assert (await report_purge(group._running)).outstanding == (peer.hex(),)
+
+
+@pytest.mark.slow
+async def test_machine_that_resumes_without_a_replay_knows_the_former_members(nodes: Nodes) -> None:
+    nodes.settings = {"max_voters": 1}
+    group = await nodes.start("lmdb", machine=Durable)
+    await nodes.start("sqlite", machine=Durable)
+    peer = nodes.networks["sqlite"].peer
+    await nodes.stop("sqlite")
+    await group.remove(peer)
+    await group.execute(INCREMENT)
+    await nodes.stop("lmdb")
+    machine = group._running.machine.restarted()
+    group = await nodes.start("lmdb", machine=lambda: machine)
+    assert not machine.calls
+    assert [each.peer for each in group._running.purger.state.former] == [peer]
 
 
 async def check_leave(nodes: Nodes) -> None:
