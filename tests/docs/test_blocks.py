@@ -98,6 +98,15 @@ def test_index_links_to_every_guide() -> None:
     assert not set(DOCS.glob("how-to/*.md")) - linked
 
 
+def test_runbook_links_to_every_section_that_a_message_or_alert_names() -> None:
+    sources = [*ROOT.glob("mosaik/**/*.py"), ROOT / "deploy/prometheus/alerts.yml"]
+    mention = re.compile(r"""(?:[Ss]ee|follow) ["']?([A-Z][\w ]+?)["']? in the runbook""")
+    titles = {title for path in sources for title in mention.findall(path.read_text("utf-8"))}
+    runbook = (DOCS / "how-to/runbook.md").read_text()
+    assert titles
+    assert {title for title in titles if f"[{title}](" not in runbook} == set()
+
+
 def anchors(page: Path) -> set[str]:
     """Return the anchors of a page's headings."""
     headings = HEADING.findall(page.read_text())
