@@ -218,7 +218,7 @@ async def test_refusal_points_out_a_name_that_the_machine_lacks() -> None:
 async def test_only_a_machine_serves_a_limited_credential(
     machine: type[StateMachine[Any, Any, Any]], write: object, read: object
 ) -> None:
-    names = [name_of(type(write)), name_of(type(read))]
+    names = [name_of(write.__class__), name_of(read.__class__)]
     key = KEY.issue("web", role="write", allow=names, allow_watch=True)
     async with member(machine()) as node, node.client(machine(), key=key) as client:
         for pending in (client.execute(write), client.query(read)):
@@ -266,7 +266,7 @@ async def test_each_query_sees_its_own_caller(consistency: Consistency) -> None:
         node.client(Shop(), key=OFFICE) as office,
         node.client(Shop()) as holder,
     ):
-        handles = [web, node.group, office, holder] * 3
+        handles: list[Any] = [web, node.group, office, holder] * 3
         names = await asyncio.gather(*(it.query(Shop.whoami(), consistency) for it in handles))
         assert names == ["web", None, "office", None] * 3
 

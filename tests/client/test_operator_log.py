@@ -32,7 +32,10 @@ SAMPLES: dict[object, object] = {
 
 
 def sample_of(cls: Any) -> Any:
-    special = {operations.Reconfigure: [{FORGERY: 1}], operations.Revoke: ["web"]}
+    special: dict[type, list[Any]] = {
+        operations.Reconfigure: [{FORGERY: 1}],
+        operations.Revoke: ["web"],
+    }
     required = [each for each in msgspec.structs.fields(cls) if each.required]
     return cls(*(special.get(cls) or [SAMPLES[each.type] for each in required]))
 

@@ -121,7 +121,7 @@ def _require_allowed(running: RunningGroup, caller: Caller, request: object) -> 
         if not caller.allow_watch:
             raise caller.denial("may not watch, because it was issued without --allow-watch")
         return
-    name = name_of(type(request))
+    name = name_of(request.__class__)
     if name in caller.allow and name in declared:
         return
     condition = f"may not call {name!r}"

@@ -80,7 +80,7 @@ def trace_without_timer_is_dropped() -> None:
     assert MARK.encode() not in b"".join(rows.snapshot())
 
 
-RULES: Final = {
+RULES: Final[dict[Any, Any]] = {
     backfill_drops_deleted_bounds_and_visits_the_same_rows: edits(
         trimming._within_rows, "source, sweep.start, cursor", 'source, b"", cursor'
     ),

@@ -9,13 +9,17 @@ import msgspec
 
 from mosaik._util.spans import Span
 from mosaik.groups.tracing import TraceTable
-from mosaik.machines.machine.declarations.schedule import FireTimer, first_timer, sort_key_of
+from mosaik.machines.machine.declarations.schedule import (
+    TIMER_TRACES,
+    FireTimer,
+    first_timer,
+    sort_key_of,
+)
 from mosaik.machines.machine.evaluation.effects import encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated
 from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.trace_rows import (
     TASK_TRACES,
-    TIMER_TRACES,
     Cause,
     stored_cause,
     trace_changes,

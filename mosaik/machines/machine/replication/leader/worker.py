@@ -557,8 +557,9 @@ class TaskWorker:
     def stop(self) -> None:
         for id in [*self._runs]:
             self._forget(id)
-        for pending in filter(None, (self._renewal, self._lease_timer)):
-            pending.cancel()
+        for pending in (self._renewal, self._lease_timer):
+            if pending is not None:
+                pending.cancel()
         self._on_last_run_ended()
 
     async def close(self, timeout: float) -> None:
