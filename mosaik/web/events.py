@@ -6,12 +6,14 @@ yet resumes without a gap too, and a proxy sees that the connection is alive.
 
 A browser can send any id, and must not get events from before the start of its stream. If the watch has a
 ``since``, that is the bound. Otherwise no host remembers the start, so each id has a signature. It shows that
-a stream of the same keys, also without ``since``, has reached this position.
+a stream of the same keys, also without ``since``, has lately been at this position. The signature covers the
+current period of the wall clock, so an id of an earlier visit soon stops working.
 """
 
 import asyncio
 import hmac
 import re
+import time
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
@@ -28,6 +30,8 @@ from mosaik.errors import CodecError, Compacted, QueryOffline
 from mosaik.state_machine.protocol.events import Event
 
 _ID: Final = re.compile(r"([0-9a-f]{1,64})-([0-9]{1,18})(?:-[0-9a-f]{32})?")
+#: Seconds. A signature is valid in its own period, and in the two beside it, because clocks differ.
+_SIGNING_PERIOD: Final = 300
 #: The milliseconds after which a browser reconnects. Its default is several seconds.
 _RETRY: Final = b"retry: 250\n"
 _RESET: Final = b"event: reset\ndata: {}\n"
@@ -45,11 +49,12 @@ async def server_sent_events(
 
     A browser cannot get an event from before the watch's `since`. Without `since`, the stream starts at the
     first request, and resumes only from a signed id that such a stream of the same keys has sent. That id
-    names no visitor, so a copy of it works too. A rotation of the group key resets these streams.
+    names no visitor, so any browser can use it for 5 to 10 minutes. After that, or after a rotation of the
+    group key, it causes a reset. So pass `since` wherever earlier events are not for every visitor.
 
     Args:
-        watch: A new watch. Pass the same `since` in each of a visitor's requests. A Pydantic model has its
-            usual JSON. Secrets are masked, and excluded fields are left out.
+        watch: A new watch. Its `since` must stay the same while a browser reconnects. A Pydantic model has
+            its usual JSON. Secrets are masked, and excluded fields are left out.
         last_event_id: The request's header `Last-Event-ID`. A forged or invalid one causes a reset.
         duration: The seconds after which the response ends, and the browser reconnects. A web server
             waits for open responses when it stops or reloads. The response also ends without a quorum.
@@ -97,15 +102,17 @@ class _Ids:
             return None
         cluster, revision = match[1], int(match[2])
         if self._since is None:
-            is_permitted = hmac.compare_digest(text, self._signed(f"{cluster}-{revision}"))
+            valid = (self._signed(f"{cluster}-{revision}", shift) for shift in (0, -1, 1))
+            is_permitted = any(hmac.compare_digest(text, each) for each in valid)
         else:
             is_permitted = revision >= self._since
         return (cluster, revision) if is_permitted else None
 
-    def _signed(self, position: str) -> str:
+    def _signed(self, position: str, shift: int = 0) -> str:
         if self._since is not None:
             return position  # The browser may have chosen `since`, so it earns no signature.
-        return f"{position}-{hmac.digest(self._key, position.encode(), 'sha256')[:16].hex()}"
+        signed = f"{position} {int(time.time()) // _SIGNING_PERIOD + shift}".encode()
+        return f"{position}-{hmac.digest(self._key, signed, 'sha256')[:16].hex()}"
 
 
 async def _resume(watch: Watch[Any], ids: _Ids, last_event_id: str | None) -> bytes:

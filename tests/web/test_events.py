@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+import time
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import PurePosixPath
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -128,6 +130,22 @@ async def test_id_of_another_watch_does_not_rewind_a_stream(kv: KV, other: str) 
     await kv.put("x/secret", b"")
     await browser.read(kv.watch("x"))
     assert browser.seen == ["reset"]
+
+
+@pytest.mark.parametrize(
+    ("age", "seen"), [(299, "missed"), (-299, "missed"), (601, "reset"), (-601, "reset")]
+)
+async def test_signed_id_resumes_only_while_it_is_recent(
+    kv: KV, age: int, seen: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A negative age stands for a host whose clock is behind."""
+    browser, start = Browser(), time.time()
+    monkeypatch.setattr("mosaik.web.events.time", SimpleNamespace(time=lambda: start))
+    await browser.read(kv.watch(""))
+    await kv.put("missed", b"")
+    start += age
+    await browser.read(kv.watch(""))
+    assert browser.seen == [seen]
 
 
 async def test_stream_without_since_resumes_on_a_worker_with_any_key_of_the_group() -> None:
