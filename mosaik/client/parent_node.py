@@ -113,8 +113,8 @@ def load_client_config(path: str | os.PathLike[str] | None) -> Config:
 
 def is_restricting(path: str | os.PathLike[str]) -> bool:
     """Return True if a file is not the parent node's, and may name a credential."""
-    is_own = not _is_file_of(_read_parent_node(), os.fspath(path))
-    return is_own and names_credential(path) is not False
+    is_inherited = _is_file_of(_read_parent_node(), os.fspath(path))
+    return not is_inherited and names_credential(path) is not False
 
 
 def _read_parent_node() -> _ParentNode:
@@ -125,8 +125,7 @@ def _read_parent_node() -> _ParentNode:
 
 
 def _is_file_of(node: _ParentNode, path: str) -> bool:
-    if path == node.inherited_file:
+    if node.config_file and os.path.realpath(path) == os.path.realpath(node.config_file):
         return True
-    return node.config_file is not None and os.path.realpath(path) == os.path.realpath(
-        node.config_file
-    )
+    # In the worker's directory, an inherited relative path may name another file.
+    return path == node.inherited_file and not (os.path.isfile(path) and names_credential(path))

@@ -125,6 +125,19 @@ async def test_credential_that_was_named_before_the_node_started_comes_before_it
     assert isinstance(await key_of_member(None), Credential)
 
 
+@pytest.mark.parametrize("path", [None, "node.toml"])
+async def test_file_with_the_relative_name_of_the_nodes_file_keeps_its_credential(
+    path: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MOSAIK_CONFIG", "node.toml")
+    start_parent(monkeypatch, os.path.abspath("group.key"))
+    os.mkdir("web")
+    monkeypatch.chdir("web")
+    assert await key_of_member(None) == KEY
+    Path("node.toml").write_text(CLIENT.replace("web.key", "../web.key"))
+    assert isinstance(await key_of_member(path), Credential)
+
+
 async def test_worker_that_names_no_credential_has_the_nodes_settings(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
