@@ -16,6 +16,12 @@ ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator")
 MAX_REVOKED: Final = 10_000
 
 
+class OperatorCommand:
+    """The base of a command that needs the role operator. The member that receives one logs its ``repr``."""
+
+    __slots__ = ()
+
+
 class Caller(NamedTuple):
     """An authenticated client without the group key.
 

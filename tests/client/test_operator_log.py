@@ -8,13 +8,16 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from mosaik import Credential, GroupKey, MosaikError, Operator, PermissionDenied
+from mosaik import Credential, GroupKey, MosaikError, Operator, PermissionDenied, Rejected
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline
 from mosaik.groups.clients import operations, operator_log
 from mosaik.groups.runtime.machine.task_reports import TaskFilter
-from mosaik.machines import Counter
+from mosaik.machines import Counter, KeyValue
+from mosaik.machines.key_value import permissions, requests
 from mosaik.primitives.ids import PeerId
+from mosaik.state_machine.protocol.calls import Command
+from mosaik.state_machine.protocol.events import Item
 from tests.client.member import KEY, member
 from tests.client.test_operator import operator_of
 
@@ -119,3 +122,30 @@ async def test_credential_without_the_role_is_logged_and_cannot_purge(
                 await operator.purge()
     (line,) = lines_with(log, "the operator 'web'")
     assert "is refused" in line
+
+
+@pytest.mark.parametrize(("key", "who"), [(OPS, "'night-shift'"), (KEY, "the group key")])
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_every_command_that_needs_an_operator_is_logged_without_stored_values(
+    key: GroupKey | Credential, who: str, is_batch: bool, log: pytest.LogCaptureFixture
+) -> None:
+    commands: list[Any] = [
+        requests.SetQuota(1 << 30),
+        requests.SetHistory(max_events=7),
+        requests.ForceRevoke(1),
+        requests.BeginImport(1, 100),
+        requests.ContinueImport(1, (Item("k", b"hunter2", 1, 0, 1, 1),)),
+        requests.FinishImport(1, 5),
+    ]
+    needed = {each for each in permissions._FOR_OPERATORS if issubclass(each, Command)}
+    assert {*map(type, commands)} == needed
+    async with member(KeyValue()) as node, node.client(KeyValue(), key=key) as client:
+        for batch in [commands] if is_batch else [[each] for each in commands]:
+            with suppress(Rejected):
+                await client.execute_many(batch)
+        await client.execute(requests.Put("k", b"hunter2"))
+    for command in commands:
+        (line,) = lines_with(log, f"requests {type(command).__name__}(")
+        assert who in line
+    assert lines_with(log, "max_events=7")
+    assert not lines_with(log, "hunter2")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import re
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +20,10 @@ from tests.etcd.test_tls import DENIED
 from tests.waiting import until
 
 
-async def test_maintenance_under_tls_needs_an_operator(tmp_path: Path) -> None:
+async def test_maintenance_under_tls_needs_an_operator(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "mosaik")
     authority = Authority(tmp_path)
     key = GroupKey.generate()
     async with (
@@ -36,6 +41,14 @@ async def test_maintenance_under_tls_needs_an_operator(tmp_path: Path) -> None:
                 await client.call(method, **fields)
             await client.log_in(key.issue("admin", role="operator"))
             await client.call(method, **fields)
+            assert re.search(
+                f"the operator 'admin' requests .*/{method}$", caplog.text, re.MULTILINE
+            )
+        await client.log_in(key.issue("app", role="write"))
+        lease = (await client.call("LeaseGrant", TTL=600)).ID
+        await client.log_in(key.issue("admin", role="operator"))
+        await client.call("LeaseRevoke", ID=lease)
+        assert f"the operator 'admin' requests ForceRevoke(lease={lease})" in caplog.text
 
 
 @pytest.mark.slow

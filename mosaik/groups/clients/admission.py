@@ -24,16 +24,20 @@ from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import PermissionDenied
+from mosaik.groups.clients.operator_log import log_request
 from mosaik.groups.clients.wire import Hello, prove, transcript
 from mosaik.groups.credential import claims_codec
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.primitives.access import Caller
+from mosaik.primitives.access import Caller, OperatorCommand
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport.contract import Link
+
+#: The commands that `authorize` refuses or logs even for a client with the group key.
+PRIVILEGED: Final = (InternalCommand, OperatorCommand)
 
 _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 
@@ -79,9 +83,9 @@ def identify(
     return Pass(issuer, issuer.member_key().sign(signed), claims.caller, claims.expires or inf)
 
 
-def has_internal(commands: Iterable[object]) -> bool:
-    """Return True if `authorize` refuses one of these commands even to a client with the group key."""
-    return any(issubclass(cls, InternalCommand) for cls in {*map(type, commands)})
+def has_privileged(commands: Iterable[object]) -> bool:
+    """Return True if one of these commands is `PRIVILEGED`."""
+    return any(issubclass(cls, PRIVILEGED) for cls in {*map(type, commands)})
 
 
 def authorize(
@@ -89,23 +93,25 @@ def authorize(
 ) -> None:
     """Raise `PermissionDenied` unless a client may make a command, a query or an `EventRequest`.
 
-    ``caller`` is None for a client with the group key. A refusal is logged and counted.
+    ``caller`` is None for a client with the group key. A refusal is logged and counted. An operator's
+    command is logged too.
     """
     try:
         if isinstance(request, InternalCommand):
             raise PermissionDenied("not permitted: only a member may submit an internal command")
-        if caller is None:
-            return
-        if (refusal := running.host.applier.sessions.access.refusal(caller.name)) is not None:
-            raise refusal
-        if is_command and (refusal := caller.lacks("write", "a command")) is not None:
-            raise refusal
-        if caller.allow:
-            _require_allowed(running, caller, request)
-        running.host.authorize(caller, request)
+        if caller is not None:
+            if (refusal := running.host.applier.sessions.access.refusal(caller.name)) is not None:
+                raise refusal
+            if is_command and (refusal := caller.lacks("write", "a command")) is not None:
+                raise refusal
+            if caller.allow:
+                _require_allowed(running, caller, request)
+            running.host.authorize(caller, request)
     except PermissionDenied as error:
         report_denial(running, error.reason, error)
         raise
+    if is_command and isinstance(request, OperatorCommand):
+        log_request(running, caller, repr(request))
 
 
 def _require_allowed(running: RunningGroup, caller: Caller, request: object) -> None:

@@ -3,6 +3,8 @@
 A change, a snapshot or a backup is always logged before it begins, and again if it fails. Operators poll with
 reads, and repeat a request while the group is offline. Those are logged once a minute for each name and kind.
 
+The client protocol and the etcd port also have requests that need the role operator. `log_request` logs each.
+
 Whatever an operator has chosen is logged by its ``repr``, so it cannot begin a line of its own.
 """
 
@@ -73,6 +75,11 @@ class LoggedRequest:
         if not repeats or self._recent.is_news((*self._kind, type(error))):
             outcome = "gets an error for" if self._has_begun else "is refused"
             log.info("%s %s %.500r: %.500r", self._subject, outcome, self._operation, str(error))
+
+
+def log_request(running: RunningGroup, caller: Caller | None, request: str) -> None:
+    """Log a request that needs the role operator, and has not come by the operator protocol."""
+    log.info("%s: %s requests %.500s", running.config, _describe(caller), request)
 
 
 def _describe(caller: Caller | None) -> str:
