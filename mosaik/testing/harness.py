@@ -96,6 +96,8 @@ class MachineHarness(Generic[M_co]):
         self._time_ms = _START_MS if start is None else _milliseconds_of(start)
         self._is_clock_set = start is not None
         self._index = 0
+        #: The caller of the query that is running.
+        self._caller: str | None = None
         #: The outcome of a run whose command waits for `upgrade`.
         self._outcome: Any = None
         self._load(factory)
@@ -162,16 +164,26 @@ class MachineHarness(Generic[M_co]):
         return result
 
     def _context(self) -> ApplyContext:
-        return ApplyContext(Cursor(1, self._index), self._time_ms, bytes(32), 0, self.version)
+        cursor = Cursor(1, self._index)
+        return ApplyContext(cursor, self._time_ms, bytes(32), 0, self.version, self._caller)
 
     @overload
     def execute(
-        self: "MachineHarness[StateMachine[C, Any, Any]]", command: Returning[C, T]
+        self: "MachineHarness[StateMachine[C, Any, Any]]",
+        command: Returning[C, T],
+        *,
+        caller: str | None = None,
     ) -> T: ...
     @overload
-    def execute(self: "MachineHarness[StateMachine[C, Any, R]]", command: C) -> R: ...
-    def execute(self, command: Any) -> Any:
+    def execute(
+        self: "MachineHarness[StateMachine[C, Any, R]]", command: C, *, caller: str | None = None
+    ) -> R: ...
+    def execute(self, command: Any, *, caller: str | None = None) -> Any:
         """Apply a command and return its result. An exception that would fail it is raised as is.
+
+        Args:
+            command: A command of the machine.
+            caller: The name of a credential, for `context.caller`. None stands for the group key.
 
         Raises:
             Rejected: The machine refused the command.
@@ -184,7 +196,7 @@ class MachineHarness(Generic[M_co]):
         self._codec.validate([command], [payload])
         self._require_in_force(self._decode(payload))  # It may hold the value of an enum member.
         self._index += 1
-        context = self._context()
+        context = self._context()._replace(caller=caller)
         if self._runner is None:
             return self._replay(command, payload, context)
         admitted = self._runner.commands.admit(payload)
@@ -226,11 +238,22 @@ class MachineHarness(Generic[M_co]):
         return result
 
     @overload
-    def query(self: "MachineHarness[StateMachine[Any, Q, Any]]", query: Returning[Q, T]) -> T: ...
+    def query(
+        self: "MachineHarness[StateMachine[Any, Q, Any]]",
+        query: Returning[Q, T],
+        *,
+        caller: str | None = None,
+    ) -> T: ...
     @overload
-    def query(self: "MachineHarness[StateMachine[Any, Q, R]]", query: Q) -> R: ...
-    def query(self, query: Any) -> Any:
+    def query(
+        self: "MachineHarness[StateMachine[Any, Q, R]]", query: Q, *, caller: str | None = None
+    ) -> R: ...
+    def query(self, query: Any, *, caller: str | None = None) -> Any:
         """Return the result of a query.
+
+        Args:
+            query: A query of the machine.
+            caller: The name of a credential, for `context.caller`. None stands for the group key.
 
         Raises:
             VersionNotInForce: The query needs a later version.
@@ -239,6 +262,13 @@ class MachineHarness(Generic[M_co]):
             AssertionError: The query gives another answer with real dicts.
         """
         self._require_in_force(query)
+        self._caller = caller
+        try:
+            return self._answer(query)
+        finally:
+            self._caller = None
+
+    def _answer(self, query: Any) -> Any:
         if self._runner is not None:
             try:
                 answer = self._isolated(self._machine.query, query)

@@ -33,6 +33,7 @@ from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wr
 from mosaik.schema.calls.pack import Pack, encode_pack
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
+from mosaik.testing import MachineHarness
 from tests.client.member import KEY, member
 from tests.client.test_credentials import ask, is_denial, settled
 from tests.client.test_limits import frame, raw_link
@@ -298,6 +299,29 @@ async def test_query_that_starts_another_keeps_its_caller() -> None:
 
     async with member(Nested()) as node, node.client(Nested(), key=WEB) as web:
         assert await web.query(Nested.whoami()) == "web web"
+
+
+def test_harness_gives_a_caller_only_to_its_own_call() -> None:
+    class Desk(Shop):
+        callers: list[str | None] = []
+
+        @command
+        def note(self) -> None:
+            self.callers.append(self.context.caller)
+
+        @command
+        def note_twice(self) -> None:
+            self.note()
+            self.schedule(Desk.note(), after=1, key="note")
+
+    harness = MachineHarness(Desk)
+    harness.execute(Desk.note_twice(), caller="web")
+    assert harness.query(Desk.whoami(), caller="web") == "web"
+    with pytest.raises(PermissionDenied):
+        harness.query(Desk.takings(), caller="web")
+    harness.advance(1)
+    assert harness.machine.callers == ["web", None]
+    assert harness.query(Desk.whoami()) is None
 
 
 def test_query_outside_a_group_has_no_caller_to_trust() -> None:

@@ -1,0 +1,68 @@
+"""The guides' code keeps out whom they say it does."""
+
+import json
+import re
+from functools import partial
+from typing import Any
+
+import pytest
+
+from mosaik import PermissionDenied
+from mosaik.testing import MachineHarness, MemoryGroup
+from mosaik.web import server_sent_events
+from tests.docs.pages import DOCS, files, python_blocks
+
+
+def run(source: str) -> dict[str, Any]:
+    names: dict[str, Any] = {"__name__": __name__}
+    exec(compile(source, "the guide", "exec", dont_inherit=True), names)
+    return names
+
+
+def test_check_of_the_caller_in_the_web_service_refuses_another_credential() -> None:
+    pytest.importorskip("httpx")
+    page = DOCS / "how-to" / "build-a-web-service.md"
+    source = files(page)["shop.py"]
+    (diff,) = re.findall(r"^```diff\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+    for hunk in diff.split("@@\n"):
+        lines = hunk.splitlines(keepends=True)
+        old, new = ("".join(it[1:] for it in lines if it[0] != other) for other in "+-")
+        source = source.replace(old, new)
+    shop = run(source)["Shop"]
+    harness: MachineHarness[Any] = MachineHarness(shop)
+    with pytest.raises(PermissionDenied, match="only for the back office"):
+        harness.query(shop.backlog(), caller="web")
+    assert harness.query(shop.backlog(), caller="back-office") == 0
+    assert harness.query(shop.backlog()) == 0
+
+
+async def test_no_id_or_since_shows_a_visitor_an_event_from_before_its_visit() -> None:
+    fastapi = pytest.importorskip("fastapi")
+    blocks = python_blocks(DOCS / "how-to" / "watch-changes.md")
+    names = run(next(each for each in blocks if "server_sent_events" in each))
+    room, handler = names["Room"], names["events"]
+    # The first page of events arrives before the response can end.
+    names["server_sent_events"] = partial(server_sent_events, duration=0.01)
+
+    async def read(visitor: str, since: int, last_id: str = "") -> tuple[list[str], str]:
+        headers = [(b"last-event-id", last_id.encode())]
+        scope = {"type": "http", "headers": headers, "session": {"visitor": visitor}}
+        response = await handler(fastapi.Request(scope), since)
+        body = b"".join([each async for each in response.body_iterator]).decode()
+        seen = [json.loads(it).get("value", "reset") for it in re.findall("data: (.*)", body)]
+        return seen, re.findall("id: (.*)", body)[-1]
+
+    async with MemoryGroup[Any, Any, Any](room) as group:
+        names["member"].group = group
+        for call in (room.enter("ann"), room.say("first")):
+            await group.execute(call)
+        seen, old_id = await read("ann", 0)
+        assert seen == ["first"]
+        for call in (room.remove("ann"), room.say("secret")):
+            await group.execute(call)
+        with pytest.raises(PermissionDenied):
+            await read("ann", 0, old_id)
+        for call in (room.enter("ann"), room.enter("bob"), room.say("welcome")):
+            await group.execute(call)
+        for visitor in ("ann", "bob"):
+            assert (await read(visitor, 0, old_id))[0] == ["reset", "welcome"]
