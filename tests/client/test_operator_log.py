@@ -137,7 +137,7 @@ async def test_every_command_that_needs_an_operator_is_logged_without_stored_val
         requests.ContinueImport(1, (Item("k", b"hunter2", 1, 0, 1, 1),)),
         requests.FinishImport(1, 5),
     ]
-    needed = {each for each in permissions._FOR_OPERATORS if issubclass(each, Command)}
+    needed = {each for each in permissions._FOR_OPERATORS if Command in each.__mro__}
     assert {*map(type, commands)} == needed
     async with member(KeyValue()) as node, node.client(KeyValue(), key=key) as client:
         for batch in [commands] if is_batch else [[each] for each in commands]:
