@@ -133,7 +133,7 @@ class _LogRepair:
             return
         inspected = inspect_log(self._engine, self._group)
         log = inspected.log
-        if inspected.error or inspected.loss:
+        if inspected.error or (inspected.loss and not inspected.repair_end):
             return  # The log has lost more than a snapshot can replace.
         _ = [*scan_inspected_log(inspected)]  # This makes the entries after a corrupt one readable.
         offers = [
@@ -152,11 +152,14 @@ class _LogRepair:
         is_older = log.snapshot is not None and index < log.snapshot.last_included.index
         if not (self._snapshot_problem or (covers and not is_older)):
             return
+        if inspected.repair_end and not covers:
+            return  # The log ends at its faulty mark, and a snapshot must not lie beyond the end.
         if owner is not self:
             ref = self._files.fetch(self._identity, owner._files, owner._identity, ref)
         with suppress(CorruptEntry):  # Later entries are corrupt too, and stay in the result.
             record_snapshot(self._engine, self._group, ref, prune=covers)
             self._snapshot_problem, self._taken, self._remaining = "", index, self._scan()
+        self.clear_faulty_mark()
 
     @cached_property
     def _snapshots(self) -> list[SnapshotRef]:

@@ -201,6 +201,10 @@ def record_snapshot(
             change = Change(log=group)
             if prune:
                 metadata = _pruned_metadata(store, engine, metadata, last)
+                # With a suspect tail, the hard state may name more configurations than a snapshot has.
+                hard, covered = metadata.hard_state, dict(snapshot.metadata.configs)
+                configs = tuple(at for at in hard.configs if at > last.index or at in covered)
+                metadata = replace(metadata, hard_state=replace(hard, configs=configs))
                 rest = uncovered_segments(store.catalog.segments(group), last)
                 kept = [(each.first, each.blob) for each in rest]
                 change = Change(log=group, delete_below=last.index + 1, segments=kept)

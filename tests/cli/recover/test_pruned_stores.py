@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,11 @@ from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
+from mosaik.primitives.hard_state import WriteBatch
+from mosaik.storage import open_storage
 from tests.cli.pruned import CLUSTER_ID, LAST, TIME_MS, Node, spoil
 from tests.cli.stores import corrupt_entries, run_json
+from tests.storage.support import hard
 
 Capsys = pytest.CaptureFixture[str]
 
@@ -109,3 +113,27 @@ def test_repair_covers_entry_that_others_pruned_with_snapshot(
     assert main(["log", "verify", node.url]) == 0
     with node.log() as log:
         assert log.available() == (pruned, LAST)
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("corrupt", [(65,), (65, 90)], ids=["covered", "one is nowhere"])
+def test_repair_covers_pruned_entry_of_replica_that_gave_up(
+    tmp_path: Path, corrupt: tuple[int, ...]
+) -> None:
+    """The other log is shorter, so no leader could send that snapshot."""
+    node, other = Node(tmp_path / "a").fill(), Node(tmp_path / "b").fill(70, (70,), last=80)
+    with node.log() as log:
+        me, before = log.identity, [*log.get_range(71, LAST)]
+    corrupt_entries(node.directory, *corrupt)
+    with closing(open_storage(node.url, peer=node.peer)) as store:
+        assert store.shared.mark_faulty(me, 65)
+        log = store.log(me)
+        # Entry 2 stands for an older configuration that the other store's snapshot no longer has.
+        log.write(WriteBatch(hard_state=hard(log, term=5, configs=(1, 2))))
+    is_complete = 90 not in corrupt
+    assert main(["recover", "repair", node.url, other.url]) == (0 if is_complete else 1)
+    assert node.check().last_included.index == 70
+    with node.log() as log:
+        expected = (before, None) if is_complete else ([], (71, LAST))
+        assert ([*log.get_range(0, LAST)], log.suspect) == expected
+        assert (log.hard_state.term, log.hard_state.configs) == (5, (1,))
