@@ -48,12 +48,14 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import log_metadata_codec
 from mosaik.storage.store.format.segments import (
+    HEAD_SIZE,
     EntryLocation,
     ReadSegments,
     Segment,
     find,
     pack,
     read_valid,
+    valid_prefix,
 )
 from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.repair import overwrite_entries, uncovered_segments
@@ -318,12 +320,11 @@ class _Draft:
         follows_readable = reset_to.index >= before.last_id.index
         if not (before.has_corrupt_tail and follows_readable and self._may_be_continued(last)):
             return
-        assert self.suspect is not None
         written = overwrite_entries(self._read, list(self._entries)) if self._entries else []
         self._segments = [each for each in written if reset_to.index < each.first <= last.index]
-        # A segment with a corrupt head has no known end, and must not lengthen the suspect range.
+        # A rest without records preserves nothing. With a corrupt head it would lengthen the suspect range.
         rest = uncovered_segments(self._read, last)
-        self._segments += [each for each in rest if each.last <= self.suspect.end]
+        self._segments += [each for each in rest if len(each.blob) > HEAD_SIZE]
         self._drop, self._delete_below = False, reset_to.index + 1
         self.has_corrupt_tail, self.faulty_index = True, last.index + 1
 
@@ -379,9 +380,13 @@ class _Draft:
         except Corruption:
             # The next entry is corrupt too, so it is too early to tell. But a torn write with nothing
             # intact after it is not worth a faulty mark, which keeps the log out of a recovery plan.
-            later = read_valid(self._read, last.index + 2, self.suspect.end)
-            return bool(self.faulty_index) or next(later, None) is not None
+            return bool(self.faulty_index) or self._has_intact(last.index + 2, self.suspect.end)
         return following.previous == last.checksum
+
+    def _has_intact(self, first: int, last: int) -> bool:
+        """Return True if an entry of this range is readable. The range may go far beyond the segments."""
+        stored_end = max((valid_prefix(*each)[1] for each in self._read(last, last, 1)), default=0)
+        return next(read_valid(self._read, first, min(last, stored_end)), None) is not None
 
     def _remove_from(self, at: int) -> None:
         """Remove everything stored from ``at`` on, including corrupt bytes."""

@@ -471,6 +471,19 @@ def test_installed_snapshot_discards_entries_of_another_branch(tmp_path: Path, i
     store.close()
 
 
+def test_install_within_segment_with_corrupt_head_keeps_suspect_range(tmp_path: Path) -> None:
+    stored = StoredLog(tmp_path, 4)
+    stored.flip(9, -1)
+    store = stored.open()
+    assert store.mark_faulty(identity(), 9)
+    log = store.log(identity())
+    log.write(install_at(end_of(stored.run[:10])))
+    store.close()
+    store = stored.open()
+    assert store.log(identity()).suspect == log.suspect
+    store.close()
+
+
 class CrashAtInstall(DiskEngine):
     """Is killed just before or after it commits a change that deletes the start of the log."""
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import IndexRange
+from mosaik.storage.store.batch import plan_batch
 from mosaik.storage.store.format.segments import HEAD_SIZE
 from mosaik.storage.store.maintenance import clear_faulty
 from mosaik.storage.store.store import EngineStore
@@ -227,4 +230,18 @@ def test_reset_clears_faulty_entry(tmp_path: Path) -> None:
     store = stored.open()
     assert not clear_faulty(store, LOG), "the reset has cleared it"
     assert store.log(identity()).suspect is None
+    store.close()
+
+
+def test_append_does_not_search_suspect_range_beyond_last_segment(tmp_path: Path) -> None:
+    """A server that was rolled back may lack many entries, and each read is a round trip to it."""
+    stored = StoredLog(tmp_path)
+    store = stored.open()
+    lost = IndexRange(COUNT + 1, 10_000)
+    state = replace(store.log(identity()).slot.state, suspect=lost, has_corrupt_tail=True)
+    read = Mock(wraps=store.catalog.segments(LOG))
+    batch = WriteBatch(entries=entries(1, end_of(stored.run), term=2))
+    plan = plan_batch(batch, state, read, store=store.metadata.store, identity=identity())
+    assert plan.new_state.suspect == IndexRange(COUNT + 2, 10_000)
+    assert read.call_count < 10
     store.close()
