@@ -134,6 +134,6 @@ def test_repair_covers_pruned_entry_of_replica_that_gave_up(
     assert main(["recover", "repair", node.url, other.url]) == (0 if is_complete else 1)
     assert node.check().last_included.index == 70
     with node.log() as log:
-        expected = (before, None) if is_complete else ([], (71, LAST))
-        assert ([*log.get_range(0, LAST)], log.suspect) == expected
+        assert [*log.get_range(0, LAST)] == (before if is_complete else [])
+        assert log.suspect == (None if is_complete else (71, LAST))
         assert (log.hard_state.term, log.hard_state.configs) == (5, (1,))
