@@ -32,8 +32,8 @@ class SnapshotPolicy:
             oldest. The rest of the log serves slow followers, and lets the node start from an older
             snapshot if the newest is corrupt.
         url: The snapshot store: `file`, `file:///absolute/path`, `memory` or `s3://bucket/prefix`.
-            The default is the node's `[snapshots] url`. Without one, it is the data directory, or
-            memory for a log in memory.
+            The default is the node's `[snapshots] url`. Without one, it is the data directory. A
+            log in memory ignores it, and keeps its snapshots in memory.
         store: A `SnapshotStore` to use instead of `url`. The caller closes it.
         rate: The most bytes per second that this node sends to members that download a snapshot.
         enabled: If False, only `Group.snapshot` prunes the log. The node still receives, restores

@@ -50,7 +50,10 @@ def choose_store(
     store = policy.store
     if store is None:
         # A volatile log in a file survives a clean restart, so its snapshots must too.
-        if volatile and is_memory_url(log_url) and policy.url in (None, "memory"):
+        if volatile and is_memory_url(log_url):
+            # Files would outlast the member, and no purge waits for a former member that was volatile.
+            if policy.url not in (None, "memory"):
+                log.info("the snapshots stay in memory, because the log is in memory")
             return _companion(owner)
         if policy.url is None and data_dir is None:
             return None

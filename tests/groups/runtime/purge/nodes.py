@@ -10,6 +10,8 @@ from mosaik.config import MIN_ROW_MEMORY
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.purge.people import MARK, People
 
+_MODULES = {"memory": "mosaik", "sqlite": "sqlite3", "rocksdb": "rocksdict"}
+
 
 class Nodes:
     """Nodes that are named after their backends. The one on SQLite keeps its rows in a file."""
@@ -33,7 +35,7 @@ class Nodes:
             **self.settings,
         )
         for name in backends:
-            pytest.importorskip({"sqlite": "sqlite3", "rocksdb": "rocksdict"}.get(name, name))
+            pytest.importorskip(_MODULES.get(name, name))
             peers = [each.addresses[0] for each in self.networks.values()]
             network = self.networks[name] = Network(
                 "purge",

@@ -169,3 +169,11 @@ async def test_member_that_leaves_with_a_leftover_stays_listed(nodes: Nodes) -> 
     await nodes.groups["sqlite"].leave()
     report = await nodes.groups["lmdb"].purge()
     assert report.outstanding == (nodes.networks["sqlite"].peer.hex(),)
+
+
+async def test_member_in_memory_keeps_no_snapshot_on_disk(nodes: Nodes) -> None:
+    """No purge would wait for it after its removal."""
+    nodes.snapshots_url = (nodes.directory / "volume").as_uri()
+    await nodes.start("memory")
+    await nodes.store_and_delete()
+    assert not holders(nodes.directory)

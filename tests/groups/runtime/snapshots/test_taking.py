@@ -19,6 +19,7 @@ from mosaik.machines import ApplyContext, Counter
 from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.store.store import EngineStore
 from tests.groups.fakes import KEY, World
 from tests.groups.runtime.snapshots.harness import (
@@ -242,7 +243,8 @@ async def test_log_deletes_its_own_snapshots_but_never_those_of_another_cluster(
     async with Network("test", data_dir=tmp_path) as network:
         node: Any = network.groups()._node
         node.data_dir = None  # The data directory would refuse another store.
-        async with join(network, Probe(), "memory", url=f"file://{tmp_path}/snapshots") as group:
+        shared = FileSnapshotStore(tmp_path / "snapshots")
+        async with join(network, Probe(), "memory", store=shared) as group:
             await group.when().online()
             await group.execute(ONE)
             await group._running.snapshots.wait_idle()
