@@ -212,8 +212,8 @@ class Groups:
         """Return the ticket validators of all groups that run on this node."""
         return [each for running in self._active.values() for each in running.config.auth]
 
-    def _open_logs(self) -> list[OpenedLog]:
-        return [each.opened for each in self._active.values() if each.opened is not None]
+    def _open_logs(self) -> list[OpenedLog | None]:
+        return [each.opened for each in self._active.values() if not each.has_ended]
 
     def _list_keys(self, group: Digest) -> None:
         if (running := self._active.get(group)) is not None:

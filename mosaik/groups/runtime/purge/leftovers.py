@@ -43,6 +43,7 @@ _MAX_PATH: Final = 250
 #: The paths below the data directory of the formats that hold no value, and of their drafts.
 _WITHOUT_VALUES: Final = re.compile(
     r"key|\.key\.\d+\.[0-9a-f]{16}|lock|peers(\.draft)?"
+    r"|mosaik\.(faults|failed)(\.draft)?"
     r"|manifest/[0-9a-f]{32}-[0-9a-f]{16}\.(json|tmp)"
     r"|.*\.watermark(\.(new|draft|reset))?"
     r"|.*\.sync-failure/[^/]+"
@@ -58,12 +59,14 @@ class PurgedLog(NamedTuple):
         snapshots: The directory of its snapshot store, if that is a local one.
         pages: The directory of its page files, if it uses any.
         copies: The resolved paths of the copies of its store, which the member names anyway.
+        backup: The directory of its continuous backup, if that is a local one.
     """
 
     opened: OpenedLog
     snapshots: Path | None
     pages: Path | None
     copies: Sequence[Path]
+    backup: Path | None
 
 
 def describe_copy(path: Path) -> str:
@@ -94,7 +97,8 @@ async def find_leftovers(data_dir: Path, own: PurgedLog, others: Sequence[Opened
         ):
             files = rest
     stores = [it for it in manifest if it.group != group.hex()]
-    return await run_io(data_dir, lambda: [_describe(each, stores) for each in files])
+    texts = await run_io(data_dir, lambda: [_describe(each, stores, own.backup) for each in files])
+    return [*dict.fromkeys(texts)]
 
 
 def _not_of_store(store: EngineStore, files: Iterable[Path]) -> list[Path]:
@@ -171,7 +175,12 @@ class _Search:
         )
 
 
-def _describe(path: Path, stores: Iterable[ManifestEntry]) -> str:
+def _describe(path: Path, stores: Iterable[ManifestEntry], backup: Path | None) -> str:
+    if backup is not None and path.parent == backup.resolve():
+        return (
+            f"{_shorten(backup)} is the continuous backup; move it out of the data directory, set "
+            "[backup] url to its new place, and restart the node"
+        )
     if path.match("applied-*.backup"):
         return describe_copy(path)
     for entry in stores:

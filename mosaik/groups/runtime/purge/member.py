@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from mosaik._util.pacing import Backoff
@@ -53,8 +54,10 @@ log = logging.getLogger("mosaik.groups")
 POLL: Final = 0.1
 #: Seconds for which a leader leaves a free turn to the others, so that leadership moves less often.
 _LEADER_DELAY: Final = 1.0
-#: Seconds for which a turn waits for a backup or a transfer of old data.
+#: Seconds for which a turn waits for a backup, a transfer of old data, or another group's store.
 _HELD_TIMEOUT: Final = 60.0
+#: Seconds between two searches of the data directory.
+_SEARCH_DELAY: Final = 0.5
 #: Seconds before a failed turn is repeated. A store that failed more often would end the group.
 _MIN_BACKOFF: Final = 90.0
 _MAX_BACKOFF: Final = 3600.0
@@ -117,8 +120,8 @@ class Purger:
         self._backoff: Final = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         self._retry: asyncio.TimerHandle | None = None
         self._forgetting: Final[set[asyncio.Task[None]]] = set()
-        #: Returns the open logs of all groups of the node.
-        self.open_logs: Callable[[], Iterable[OpenedLog]] = tuple
+        #: Returns the log of each group of the node, or None for a group that is opening its store.
+        self.open_logs: Callable[[], Iterable[OpenedLog | None]] = tuple
         #: True once this replica has left the group, and none of its files holds a value.
         self.has_left_nothing = False
         group.host.on_purge = self._start
@@ -344,9 +347,32 @@ class Purger:
             snapshots=archive.directory if archive is not None else None,
             pages=pages if self._group.page_files is not None else None,
             copies=copies,
+            backup=self._group.shipper.directory if self._group.shipper is not None else None,
         )
-        others = [each for each in self.open_logs() if each is not opened]
-        return leftovers + await find_leftovers(data_dir, own, others)
+        return leftovers + await self._search(data_dir, own)
+
+    async def _search(self, data_dir: Path, own: PurgedLog) -> list[str]:
+        """Search the data directory, and again if another group was reopening its store meanwhile.
+
+        Only an open store can account for its files, and a group reopens its store in its own purge.
+        """
+        deadline = self._loop.time() + _HELD_TIMEOUT
+        while True:
+            logs = [*self.open_logs()]
+            others = [each for each in logs if each is not None and each is not own.opened]
+            try:
+                found = await find_leftovers(data_dir, own, others)
+            except MosaikError:
+                if self._is_last_search(logs, deadline):
+                    raise
+            else:
+                if not found or self._is_last_search(logs, deadline):
+                    return found
+            await asyncio.sleep(_SEARCH_DELAY)
+
+    def _is_last_search(self, logs: list[OpenedLog | None], deadline: float) -> bool:
+        were_open = None not in logs and logs == [*self.open_logs()]
+        return were_open or self._loop.time() >= deadline
 
     def _describe_remains(self) -> list[str]:
         opened, remains = self._require_log(), list[str]()
@@ -354,6 +380,9 @@ class Purger:
         if store.rewriter is None and not _has_local_files(store) and not opened.volatile:
             what = "the server's own files" if store.is_remote else "the free space"
             remains.append(f"{what} of its store ({opened.describe().engine})")
+        archive = self._group.snapshots.require_inventory().archive
+        if opened.volatile and archive.store.durable:
+            remains.append("its files once it has been removed, because its store is not durable")
         if may_be_durable(self._group.host.machine):
             remains.append("the files that its state machine keeps itself")
         return remains

@@ -220,8 +220,8 @@ def _obstacles_of_member(member: MemberPurgeReport) -> Iterator[str]:
     peer = member.peer[:10]
     if member.state == "removed":
         yield (
-            f"{peer} is a former member that may have its files; start it, or delete them and run "
-            f"`mosaik member forget {peer}`"
+            f"{peer} is a former member that may have its files; delete them and run `mosaik member "
+            f"forget {peer}`, or start it, unless it is from before a restore or a recovery"
         )
     elif member.state == "unavailable":
         yield f"{peer} is unavailable; start it, or remove the problem that `mosaik status` shows"

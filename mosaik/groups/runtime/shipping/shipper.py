@@ -29,6 +29,7 @@ from mosaik.groups.runtime.snapshots.inventory import LogHold, index_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup.continuous.bucket import Bucket, ForkedBackup, open_bucket
 from mosaik.storage.backup.continuous.names import BackupObject, Chain
+from mosaik.storage.snapshots.file import FileSnapshotStore
 
 #: Seconds for which a closing group, and a member's turn in a purge, wait for the last runs.
 _FLUSH_TIMEOUT: Final = 5.0
@@ -88,6 +89,9 @@ class Shipper:
         self._group: Final = group
         self._bucket = open_bucket(settings.url)
         self.url: Final = self._bucket.url
+        store = self._bucket.store
+        #: Where the objects are, if that is a local directory.
+        self.directory: Final = store.directory if isinstance(store, FileSnapshotStore) else None
         self.hold: Final = LogHold(settings.hold)
         schedule = self._schedule = Schedule.of(settings)
         self._loop: Final = asyncio.get_running_loop()

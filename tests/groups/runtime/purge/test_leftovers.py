@@ -1,5 +1,6 @@
 """A member accounts for every file in its data directory."""
 
+import asyncio
 import shutil
 from pathlib import Path
 from typing import Any
@@ -8,7 +9,9 @@ import pytest
 
 from mosaik import GroupKey
 from mosaik.groups.runtime.purge import leftovers
+from mosaik.groups.runtime.purge.member import PlannedReopen, Purger
 from mosaik.machines import Counter
+from mosaik.testing.faults import DiskFaults, write_faults
 from tests.groups.fakes import fast
 from tests.groups.runtime.purge.nodes import Nodes
 from tests.groups.runtime.purge.people import BACKENDS, MARK, People, holders
@@ -115,6 +118,53 @@ async def test_store_of_a_group_that_does_not_run_is_named_without_advice_to_del
     obstacles = (await group.purge()).obstacles
     assert obstacles
     assert all(f"is in the store of group {other.id.short}; run that" in it for it in obstacles)
+
+
+async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Groups that purge at the same hour reopen their stores during each other's turns."""
+    pytest.importorskip("lmdb")
+    group = await nodes.start("sqlite")
+    other = (await join_other(nodes, "sqlite", "lmdb"))._running
+    has_searched, open_page_files = asyncio.Event(), other._open_page_files
+    is_closed, find, search = asyncio.Event(), Purger._find_leftovers, leftovers._Search.unaccounted
+    loop = asyncio.get_running_loop()
+
+    async def open_after_search(opened: Any) -> None:
+        is_closed.set()
+        await has_searched.wait()
+        await open_page_files(opened)
+
+    async def find_while_closed(purger: Purger, archive: Any) -> list[str]:
+        other.port.is_reopen_planned = True
+        other.release_store(PlannedReopen("for a purge"))
+        await is_closed.wait()
+        return await find(purger, archive)
+
+    def search_and_tell(self: Any) -> Any:
+        loop.call_soon_threadsafe(has_searched.set)
+        return search(self)
+
+    monkeypatch.setattr(other, "_open_page_files", open_after_search)
+    monkeypatch.setattr(Purger, "_find_leftovers", find_while_closed)
+    monkeypatch.setattr(leftovers._Search, "unaccounted", search_and_tell)
+    assert not (await group.purge()).obstacles
+
+
+async def test_backup_in_the_data_directory_is_named_without_advice_to_delete_it(
+    nodes: Nodes,
+) -> None:
+    nodes.backup_url = (nodes.directory / "sqlite" / "backup").as_uri()
+    group = await nodes.start("sqlite", machine=Counter)
+    (obstacle,) = (await group.purge()).obstacles
+    assert "is the continuous backup; move it out" in obstacle
+
+
+async def test_injected_faults_are_no_leftovers(nodes: Nodes) -> None:
+    group = await nodes.start("sqlite", machine=Counter)
+    write_faults(nodes.directory / "sqlite", DiskFaults())
+    assert not (await group.purge()).obstacles
 
 
 async def check_stale_log_in_another_store(nodes: Nodes) -> None:
