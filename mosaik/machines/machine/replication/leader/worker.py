@@ -8,7 +8,7 @@ its term that appears in them, and proposes the outcome until the run disappears
 every due time wakes it, so nothing polls.
 
 Under a lease, runs go on after this node's term. Nothing wakes the worker of a follower, so it compares those
-runs with the rows after each renewal.
+runs with the rows after each renewal. If it is cut off, it cancels them before another leader repeats them.
 
 A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
 and the status names it. `mosaik.groups.runtime.task_drain` has the wait before a stop or a transfer.
@@ -74,6 +74,8 @@ _LONGEST_RETRY: Final = 5.0
 #: Seconds between two renewals of a lease, and its duration besides the time for two elections.
 _RENEWAL_INTERVAL: Final = 1.0
 _LEASE: Final = 8.0
+#: The renewal intervals in a row without a quorum, after which a former leader cancels its runs.
+_CUT_OFF_INTERVALS: Final = 5
 
 
 @dataclass(slots=True)
@@ -144,6 +146,7 @@ class TaskWorker:
         #: The blocks of `leasing_runs` that are open.
         self._lease_blocks = 0
         self._renewal: asyncio.Task[None] | None = None
+        self._quorum_timer: asyncio.TimerHandle | None = None
         #: At the leader, fires when the first lease of an earlier term may have expired.
         self._lease_timer: asyncio.TimerHandle | None = None
         #: Held from the first run of a term to the end of that term and of its runs.
@@ -173,6 +176,8 @@ class TaskWorker:
                 self._on_last_run_ended()
             elif self._renewal is None or self._renewal.done():
                 self._renewal = self._loop.create_task(self._renew(), name="mosaik task lease")
+            if self._quorum_timer is None:
+                self._check_quorum(0)
 
     def _on_last_run_ended(self) -> None:
         self._is_idle.set()
@@ -326,6 +331,25 @@ class TaskWorker:
                 self._forget(id)
             elif task.phase is Phase.CANCELLING:
                 run.execution.cancel()
+        self._on_leased_runs_changed()
+
+    def _check_quorum(self, misses: int) -> None:
+        """Forget the leased runs once this node has been cut off for a while, and else check again later.
+
+        Failed renewals would not show that. They also fail while a member rewrites its files for a purge.
+        """
+        port = self._port
+        is_cut_off = port.view is not None and not port.is_quorum(lambda _: True)
+        misses = misses + 1 if is_cut_off else 0
+        self._quorum_timer = None
+        if misses >= _CUT_OFF_INTERVALS:
+            for id in [id for id, run in self._runs.items() if run.is_leased]:
+                self._forget(id)
+            self._on_leased_runs_changed()
+        elif self._leased_terms():
+            self._quorum_timer = self._later(_RENEWAL_INTERVAL, partial(self._check_quorum, misses))
+
+    def _on_leased_runs_changed(self) -> None:
         if self._leadership is not None:
             self._port.turns.request()
         elif not self._runs:
@@ -557,7 +581,7 @@ class TaskWorker:
     def stop(self) -> None:
         for id in [*self._runs]:
             self._forget(id)
-        for pending in (self._renewal, self._lease_timer):
+        for pending in (self._renewal, self._lease_timer, self._quorum_timer):
             if pending is not None:
                 pending.cancel()
         self._on_last_run_ended()
