@@ -75,7 +75,7 @@ _HANDED_OVER: Final = (
     "RunLost: the leadership moved during {} runs. The task may move it itself, or take longer than "
     "task_grace_period"
 )
-#: The handovers of a task after which a further transfer, or a further stop, counts as a lost run.
+#: The handovers within one attempt after which a further transfer, or a further stop, counts as a lost run.
 FREE_TRANSFERS: Final = 10
 FREE_STOPS: Final = 100
 
@@ -275,6 +275,7 @@ def fail(
         due_ms=now_ms + retry_ms,
         failures=task.failures + 1,
         lost_runs=0,
+        handovers=0,
         error=error,
         site=site,
     )

@@ -118,7 +118,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         is_in_doubt: A run has timed out or was interrupted, and may have had its effect.
         has_company: It is a suspect, and its last run was not alone.
         final_error: The error for an `on_failure` that has failed, or "". A further run only repeats that.
-        handovers: The runs that a stop or a transfer of the leadership has interrupted.
+        handovers: The runs since the last failure that a stop or a transfer has interrupted.
         purge_call: Lets the next run join the purge for which an interrupted run was waiting.
     """
 
