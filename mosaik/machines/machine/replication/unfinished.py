@@ -41,11 +41,16 @@ def erasing_commands(rows: Rows) -> list[object]:
 def describe_failures(rows: Rows) -> Iterator[str]:
     """Yield a text with a remedy for each function or command with failed or cancelled work."""
     store = TaskStore(rows)
-    tasks = Counter(task.name for task in store.all() if _blocks_purge(store, task))
-    for name, count in sorted(tasks.items()):
+    blocking = [task for task in store.all() if _blocks_purge(store, task)]
+    for name, count in sorted(Counter(task.name for task in blocking if task.has_failed).items()):
         yield (
             f"failed tasks of {name} ({count:,}) keep their arguments and errors; run `mosaik task "
             f"retry --function {name}`, or `mosaik task cancel --function {name} --failed`"
+        )
+    for name in sorted({task.name for task in blocking if not task.has_failed}):
+        yield (
+            f"tasks of {name} keep a command that is not applied yet; remove the cause that "
+            f"`mosaik task list --function {name}` shows, and let them end"
         )
     for name in sorted({task.name for task in store.running() if task.phase is Phase.CANCELLING}):
         yield (

@@ -13,6 +13,7 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
+from mosaik.machines.machine.replication.unfinished import describe_failures
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import (
@@ -28,6 +29,7 @@ from mosaik.machines.machine.tasks.commands import (
 )
 from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
+from mosaik.schema.calls.names import NAME_FIELD
 from tests.machines.machine.tasks.support import Office
 from tests.planting import Change, edits, returns, skips
 
@@ -151,6 +153,16 @@ def task_that_moves_each_leader_is_set_aside(log: Log) -> None:
     task = log.tasks["a"]
     assert (task.phase, task.runs, task.failures) == (Phase.FAILED, lifecycle.FREE_TRANSFERS + 3, 0)
     assert "the leadership moved during 13 runs" in task.error
+
+
+def handovers_of_earlier_attempts_are_forgotten(log: Log) -> None:
+    log.append(Office.add("a"))
+    for _ in range(lifecycle.FREE_TRANSFERS):
+        for _ in range(3):
+            assert log.start() == ["a"]
+            log.elect(is_handover=True)
+        log.start()
+        log.fail("a", 0)
 
 
 def task_that_stops_each_leader_is_set_aside(log: Log) -> None:
@@ -311,6 +323,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     id_is_not_reused_by_a_copy_of_the_state: edits(lifecycle.new_id, "uuid4()", "1"),
     handover_is_free: edits(AdoptTasks.apply, "not is_free", "True"),
     task_that_moves_each_leader_is_set_aside: edits(AdoptTasks.apply, "task.handovers", "0"),
+    handovers_of_earlier_attempts_are_forgotten: edits(lifecycle.fail, "handovers=0,", ""),
     task_that_stops_each_leader_is_set_aside: edits(HandOverRun.apply, "task.handovers", "0"),
     run_outlives_its_term_until_its_lease_expires: edits(lifecycle.orphans, "<= now_ms", "<= 0"),
     only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
@@ -348,6 +361,18 @@ def test_rule_holds_and_fails_with_planted_bug(
     RULES[scenario].plant(monkeypatch)
     with pytest.raises(AssertionError):
         scenario(Log())
+
+
+def test_purge_does_not_call_a_task_failed_whose_command_will_be_retried() -> None:
+    log = Log()
+    log.append(Office.add("a"))
+    log.start()
+    task = log.tasks["a"]
+    log.append(FinishRun(task.id, task.runs, msgspec.msgpack.encode({NAME_FIELD: "added"})))
+    assert log.tasks["a"].is_running
+    (text,) = describe_failures(log.runner.rows)
+    assert "--failed" not in text
+    assert "`mosaik task list --function job`" in text
 
 
 def take_random_step(log: Log, rng: random.Random, label: str) -> None:
