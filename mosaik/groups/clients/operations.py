@@ -385,6 +385,8 @@ async def perform(
 
 
 def _require_quorum(running: RunningGroup) -> None:
+    if running.view is None and running.port.is_reopen_planned:  # The operator then tries again.
+        raise Offline("this member is rebuilding its page file for a purge; try again after that")
     leader = running.state.leader.value
     missing = _missing_for_quorum(
         running, [voter.peer for voter in current_configuration(running).voters]
