@@ -542,6 +542,7 @@ class Group(Generic[C, Q, R]):
         This destroys the history, the events and the cached results up to now. Idempotency keys stay in
         force. The members rewrite their files one at a time, and go on if this call is cancelled.
         It first waits for the backfills and index builds that are running, as long as they advance.
+        A cancellation during that wait begins no purge.
 
         Args:
             backups: Delete the older objects of the continuous backup as soon as a new base has been read

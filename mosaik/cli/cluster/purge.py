@@ -17,7 +17,9 @@ from mosaik.cli.output import (
 )
 from mosaik.client.operator import Operator
 from mosaik.groups.runtime.backup_reports import BackupPurgeReport, format_utc
+from mosaik.groups.runtime.machine.sweep_reports import describe_sweep
 from mosaik.groups.runtime.purge.progress import PurgeReport
+from mosaik.groups.runtime.purge.unfinished import is_awaited
 
 _CONSEQUENCES: Final = (
     "A purge keeps the current state. On every member, it destroys for good:",
@@ -28,6 +30,9 @@ _CONSEQUENCES: Final = (
 _BACKUPS: Final = "  - every earlier point of the continuous backup"
 _PAUSE: Final = (
     "commands will wait while a voter rewrites its files, because the others are no majority"
+)
+_WAITING: Final = (
+    "waiting for {}, which has visited {.done:,} rows; if you interrupt that, no purge begins"
 )
 
 
@@ -63,6 +68,9 @@ async def purge(
         if not yes:
             with interrupted_at_once():
                 confirm((*_CONSEQUENCES, _BACKUPS) if backups else _CONSEQUENCES, "purge")
+        for sweep in (await operator.status()).sweeps:
+            if is_awaited(sweep):
+                print_warning(printable(_WAITING.format(describe_sweep(sweep), sweep)))
         report = await _run(operator, len(report.members), backups=backups)
     print_result(report, _format(report), as_json=as_json)
     return Exit.OK if report.is_complete else Exit.FAILED

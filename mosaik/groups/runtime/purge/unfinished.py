@@ -18,6 +18,11 @@ _REMEDIES: Final = {
 }
 
 
+def is_awaited(sweep: SweepReport) -> bool:
+    """Return True if a purge waits for this sweep before it begins."""
+    return sweep.kind != "check" and not sweep.fault
+
+
 async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -> None:
     """Wait for the sweeps that are running now, for as long as they advance. They may be deleting rows.
 
@@ -26,7 +31,7 @@ async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -
     """
     clock = asyncio.get_running_loop().time
     sweeps = await ask()
-    followed = {(each.kind, each.name): 0 for each in sweeps if each.kind != "check"}
+    followed = {(each.kind, each.name): 0 for each in sweeps if is_awaited(each)}
     deadline = clock() + _PATIENCE
     while (progress := _progress_of(sweeps, followed)) and clock() < deadline:
         if progress != followed:
@@ -42,7 +47,7 @@ def _progress_of(
     progress: dict[tuple[str, str], int] = {}
     for sweep in sweeps:
         name = sweep.kind, sweep.name
-        if not sweep.fault and name in followed and sweep.done >= followed[name]:
+        if is_awaited(sweep) and name in followed and sweep.done >= followed[name]:
             progress[name] = min(sweep.done, progress.get(name, sweep.done))
     return progress
 

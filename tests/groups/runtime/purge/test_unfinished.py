@@ -2,11 +2,15 @@
 
 import asyncio
 from contextlib import suppress
+from inspect import unwrap
 from itertools import combinations
+from math import inf
 from typing import Any, Final
 
 import pytest
 
+from mosaik.cli.cluster.purge import purge as purge_command
+from mosaik.groups.clients import operations
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.purge.unfinished import wait_for_sweeps
 from mosaik.groups.runtime.timers import list_sweeps
@@ -196,3 +200,40 @@ async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(nod
     await group.timers.cancel("reminder")
     assert (await group.purge()).is_complete
     assert not holders(nodes.directory)
+
+
+@pytest.mark.slow
+async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_file(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.fill())
+    port = group._running.port
+
+    def while_closed(running: Any) -> None:
+        monkeypatch.undo()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(running), "view", None)
+            patch.setattr(port, "is_reopen_planned", True)
+            operations._require_quorum(running)
+
+    async with nodes.operator() as operator:
+        monkeypatch.setattr(operations, "_require_quorum", while_closed)
+        assert await operator.tasks.list() == []
+
+
+@pytest.mark.slow
+async def test_command_says_that_it_waits_for_a_backfill(
+    nodes: Nodes, capsys: pytest.CaptureFixture[str]
+) -> None:
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.fill())
+    pace = group._running.host.kind._runner.pace
+    pace.rows = 0
+    await group.execute(Accounts.expire())
+    callback: Any = purge_command.callback
+    async with nodes.operator() as operator:
+        purging = asyncio.create_task(unwrap(callback)(operator, False, False, True, False))
+        await until(lambda: "waiting for the backfill drop" in capsys.readouterr().err, 5)
+        pace.rows = inf
+        assert await purging == 0
