@@ -213,7 +213,7 @@ async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_fil
     def while_closed(running: Any) -> None:
         monkeypatch.undo()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(type(running), "view", None)
+            patch.setattr(port, "view", None)
             patch.setattr(port, "is_reopen_planned", True)
             operations._require_quorum(running)
 
