@@ -70,11 +70,20 @@ async def start_process(
 
 def is_killed_by(pid: int, signum: int) -> bool:
     """Return True if a process neither handles, ignores nor blocks a signal. Only Linux tells of it."""
+    return _masks_contain(pid, signum, b"SigCgt:", b"SigIgn:", b"SigBlk:") is False
+
+
+def ignores_signal(pid: int, signum: int) -> bool:
+    """Return True if a process ignores a signal. Only Linux tells of it."""
+    return _masks_contain(pid, signum, b"SigIgn:") is True
+
+
+def _masks_contain(pid: int, signum: int, *names: bytes) -> bool | None:
+    """Return whether one of a process's signal masks has a signal, or None if they cannot be read."""
     with suppress(OSError), open(f"/proc/{pid}/status", "rb") as lines:
-        names = (b"SigCgt:", b"SigIgn:", b"SigBlk:")
-        masks = [int(line.split()[1], 16) for line in lines if line.startswith(names)]
-        return bool(masks) and not any(mask & (1 << (signum - 1)) for mask in masks)
-    return False
+        if masks := [int(line.split()[1], 16) for line in lines if line.startswith(names)]:
+            return any(mask & (1 << (signum - 1)) for mask in masks)
+    return None
 
 
 def exit_with_parent(parent: int) -> None:

@@ -298,6 +298,26 @@ def test_reload_fails_if_sighup_kills_the_command(service: Service) -> None:
     assert service.process.wait(TIMEOUT) == 128 + signal.SIGHUP
 
 
+#: A server that keeps the disposition that `nohup` gave it, as uvicorn does with one worker.
+DEAF = """
+import pathlib, signal, time
+signal.signal(signal.SIGHUP, signal.SIG_IGN)
+pathlib.Path("listens").touch()
+time.sleep(600)
+"""
+
+
+@pytest.mark.slow
+@needs_linux("/proc")
+def test_reload_fails_if_the_command_ignores_sighup(service: Service) -> None:
+    service.start("--", sys.executable, "-c", DEAF)
+    assert service.becomes_ready()
+    until((service.root / "listens").exists, TIMEOUT)
+    result = ask_node(service.root / "data", TIMEOUT)
+    assert (result.outcome, "ignores SIGHUP" in result.message) == (Outcome.FAILED, True)
+    assert service.process.poll() is None
+
+
 #: A server that gives up soon after SIGHUP, as gunicorn does if its new workers cannot start.
 QUITTER = """
 import pathlib, signal, sys, time

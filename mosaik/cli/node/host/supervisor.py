@@ -45,7 +45,7 @@ from mosaik._system.inheritance import at_start
 from mosaik._system.locked_files import temporary_locked_files
 from mosaik._system.orphans import adopt_orphans, reap_orphans
 from mosaik._system.ports import free_ports
-from mosaik._system.processes import is_killed_by
+from mosaik._system.processes import ignores_signal, is_killed_by
 from mosaik._system.service_manager import service_manager
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik._system.terminal import on_hangup
@@ -77,6 +77,7 @@ _STOP_TIMEOUT: Final = 30.0
 _HANGUP_TIMEOUT: Final = 3.0
 #: Seconds for which a deploy waits to see whether SIGINT ends the command. A shell or a debugger runs on.
 _INTERRUPT_TIMEOUT: Final = 10.0
+_IGNORED: Final = "the command ignores SIGHUP, as some do under nohup, so it still runs its old code; restart the node"
 #: Seconds from its start in which a command may install a handler for SIGHUP, and between two looks.
 _HANDLER_TIMEOUT: Final = 30.0
 _HANDLER_INTERVAL: Final = 0.1
@@ -340,6 +341,7 @@ class _Supervisor:
             if time.monotonic() >= deadline:
                 break
             await asyncio.sleep(_HANDLER_INTERVAL)
+        is_ignored = await run_in_thread(ignores_signal, self._command.process.pid, hangup)
         if self._is_stopping:
             return [_STOPPING.message]
         if self._reloads.is_requested:
@@ -348,10 +350,12 @@ class _Supervisor:
         self._command.send_signal(hangup)
         if is_fatal:
             return ["the command does not handle SIGHUP, so the node ends; deploy it by a restart"]
+        if is_ignored:
+            _logger.warning("%s", _IGNORED)
+            return [_IGNORED]
         if self._reloads.is_awaited:
-            await asyncio.sleep(
-                _PROBATION
-            )  # The command's exit cancels this, and fails the reload.
+            # The command's exit cancels this wait, and fails the reload.
+            await asyncio.sleep(_PROBATION)
         return []
 
     async def _reload_member(self) -> Notice | None:
