@@ -161,6 +161,8 @@ async def test_failed_export_leaves_no_file_and_replaces_none(
     state.export("out", "total")
     with pytest.raises(ConfigError, match="not an empty directory"):
         state.export("out", "total")
+    with pytest.raises(ConfigError, match="choose the format csv"):
+        state.export("total.csv", "total")
     monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
     with pytest.raises(ConfigError, match=r"mosaik-raft\[arrow\]"):
         state.export("other")

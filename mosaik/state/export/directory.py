@@ -28,6 +28,11 @@ def check_target(directory: Path, format: str) -> None:
     """Raise `ConfigError` for what would stop an export, as far as that needs no state."""
     if format not in WRITERS:
         raise ConfigError(f"unknown format {format!r:.80}; use one of {', '.join(WRITERS)}")
+    if (suffix := directory.suffix[1:]) in WRITERS and suffix != format:
+        raise ConfigError(
+            f"{directory} would be a directory of {format} files, one for each attribute; leave out "
+            f"its suffix, and choose the format {suffix} with --format"
+        )
     if format == "parquet":
         load_arrow()
     if directory.exists() and (
