@@ -93,7 +93,11 @@ async def remove(operator: Operator, peer: str, as_json: bool) -> None:
     copy of the log.
     """
     removed = await operator.remove(peer)
-    print_result({"removed": removed.hex()}, f"removed {removed.short}", as_json=as_json)
+    text = (
+        f"removed {removed.short}\n"
+        f"If it has left files, a purge waits for it until `mosaik member forget {removed.short}`."
+    )
+    print_result({"removed": removed.hex()}, text, as_json=as_json)
 
 
 @member.command()

@@ -514,6 +514,8 @@ class TaskWorker:
             level, sequel = logging.ERROR, "is kept for `mosaik task retry`"
             if task.is_replaced or execution.method.options.on_failure is not None:
                 sequel = "gets no further run"
+        elif outcome.retry_ms is None:
+            level, sequel = logging.WARNING, "runs again at its next time"
         else:
             level, sequel = logging.WARNING, "will be tried again"
         extra = activity.log_fields("task_failed", task=task.name, task_id=task.id)
