@@ -176,8 +176,8 @@ BACKGROUND_PROBLEMS: Final = {
     "periodic_task_failed": (
         "warning",
         "The last run of the periodic task {name} failed with {error}.",
-        "It runs again by itself, unless it hangs. `mosaik task list` has the error, and the node that ran it "
-        "has logged the traceback.",
+        "It runs again by itself, unless it hangs. `mosaik task list` has the error, and the node that "
+        "ran it has logged the traceback.",
     ),
     "task_unknown": (
         "warning",

@@ -77,7 +77,9 @@ _STOP_TIMEOUT: Final = 30.0
 _HANGUP_TIMEOUT: Final = 3.0
 #: Seconds for which a deploy waits to see whether SIGINT ends the command. A shell or a debugger runs on.
 _INTERRUPT_TIMEOUT: Final = 10.0
-_IGNORED: Final = "the command ignores SIGHUP, as some do under nohup, so it still runs its old code; restart the node"
+_IGNORED: Final = (
+    "the command ignores SIGHUP, as some do under nohup, so it keeps its old code; restart the node"
+)
 #: Seconds from its start in which a command may install a handler for SIGHUP, and between two looks.
 _HANDLER_TIMEOUT: Final = 30.0
 _HANDLER_INTERVAL: Final = 0.1
