@@ -140,10 +140,13 @@ async def test_naming_a_call_of_mosaik_itself_does_not_allow_it() -> None:
     own = names - {"place", "refund"}
     assert {"@pack", "@task:notify"} < own
     async with member(Shop()) as node:
-        link = await raw_link(node, Shop(), KEY.issue("web", role="write", allow=own))
+        credential = KEY.issue("web", role="write", allow=own)
+        link = await raw_link(node, Shop(), credential)
         before = await settled(node)
         assert is_denial(await ask(link, Kind.COMMAND, encode_pack(Pack([call("refund")]))))
         for name in own:
+            # A raw link confirms no reply, so all of them would exceed the member's window.
+            link = await raw_link(node, Shop(), credential)
             assert (await ask(link, Kind.COMMAND, call(name))).outcome is Outcome.ERROR
         assert node.group.applied == before
 

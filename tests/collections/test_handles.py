@@ -334,7 +334,7 @@ async def test_snapshot_keeps_the_state_of_its_first_chunk_and_detects_a_missing
     first = next(chunks)
     source.apply(Put(b"1", b"new"), ApplyContext(Cursor(1, 5001), 0, b""))
     rest = list(chunks)
-    with pytest.raises(CodecError, match="lacks 1000 records"):
+    with pytest.raises(CodecError, match="lacks 1000 items"):
         machine.restore([first, *rest[:-1]])
     machine.restore([first, *rest])
     await asyncio.sleep(0)

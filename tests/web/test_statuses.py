@@ -32,7 +32,8 @@ EXPECTED = {
     ): """MosaikError ConfigError InternalError InvalidTicket GroupError
         ApplyError GroupMismatch WrongKey AdminDisabled UnknownMember StorageError StorageUnavailable
         InvalidBatch CorruptEntry StorageFull StorageLocked StorageMismatch UnexpectedStore
-        StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed ImportStopped""",
+        StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed ImportStopped
+        PurgeIncomplete""",
     (503, True): "Offline QueryOffline VersionNotInForce AdditionNotInForce DialError",
     (503, False): """OutcomeUnknown GroupTerminated ClusterLost LeaseLost StreamClosed NetworkError
         LinkClosed ProtocolViolation""",
