@@ -220,7 +220,7 @@ async def test_refusal_points_out_a_name_that_the_machine_lacks() -> None:
     ids=["KeyValue", "Counter"],
 )
 async def test_only_a_machine_serves_a_limited_credential(
-    machine: type[StateMachine[Any, Any, Any]], write: object, read: object
+    machine: type[StateMachine[Any, Any, Any]], write: Any, read: Any
 ) -> None:
     names = [name_of(write.__class__), name_of(read.__class__)]
     key = KEY.issue("web", role="write", allow=names, allow_watch=True)

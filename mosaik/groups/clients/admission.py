@@ -20,7 +20,7 @@ import time
 from collections.abc import Iterable
 from difflib import get_close_matches
 from math import inf
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import PermissionDenied
@@ -114,7 +114,7 @@ def authorize(
         log_request(running, caller, repr(request))
 
 
-def _require_allowed(running: RunningGroup, caller: Caller, request: object) -> None:
+def _require_allowed(running: RunningGroup, caller: Caller, request: Any) -> None:
     """Raise `PermissionDenied` unless a credential that is limited to names covers a request."""
     if request is None:  # The closing of a session.
         return
