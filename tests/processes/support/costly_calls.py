@@ -52,7 +52,11 @@ class Shop(Machine, name="shop"):
 
     @query
     def lines(self, count: int) -> list[Line]:
-        return [Line() for _ in range(count)]
+        lines: list[Line] = []
+        while len(lines) < count:
+            quantity = self.stock[0]  # The time limit can only end a loop that reads the state.
+            lines += [Line(quantity=quantity) for _ in range(100)]
+        return lines[:count]
 
     @command
     def make_lines(self, count: int) -> list[Line]:
