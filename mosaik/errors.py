@@ -670,6 +670,8 @@ class TimeLimitExceeded(CommandFailed):
 
     The limit is a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
     rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`.
+
+    With any machine, a client also gets it for a query that blocks the members until they seem dead.
     """
 
 

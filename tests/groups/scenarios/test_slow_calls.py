@@ -21,14 +21,16 @@ from mosaik import (
     query,
 )
 from mosaik.client.dispatcher import Dispatcher
-from mosaik.errors import QueryOffline
+from mosaik.errors import QueryOffline, TimeLimitExceeded
 from mosaik.groups.clients.connection import ClientConnection
+from mosaik.groups.clients.stalled import StalledQueries
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.scheduler import QueryScheduler
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication.leader.fairness import Fairness
 from mosaik.transport import MemoryHub
+from mosaik.transport.contract import CloseReason
 from tests.client.member import ALONE, KEY
 from tests.planting import Change, edits, returns, skips
 from tests.waiting import until
@@ -365,6 +367,32 @@ async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
         assert not any(it._running.port.activity.counters.proposals_rejected for it in group.groups)
 
 
+async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs() -> None:
+    impatient: list[Client[Any, Any, Any]] = []
+
+    class Stalling(Counter):
+        def query(self, query: Any) -> Any:
+            time.sleep(0.6)
+            ran.append("")
+            # A client on this loop cannot notice the silence, so it is disconnected for it.
+            for each in impatient:
+                connection = each._dispatcher().connection
+                assert connection is not None
+                connection.link.close(CloseReason.CANCELLED, "silent")
+            return super().query(query)
+
+    async with trio(Stalling) as group:
+        client = await group.connect()
+        impatient.append(client)
+        call = client.query(Counter.Value(), timeout=6)
+        (error,) = await asyncio.gather(call, return_exceptions=True)
+        assert isinstance(error, TimeLimitExceeded)
+        assert len(ran) <= len(group.groups)
+
+        impatient.clear()
+        assert [await client.query(Counter.Value()) for _ in range(4)] == [0] * 4
+
+
 BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
     "no query is slow": (
         skips(QueryScheduler.record),
@@ -389,6 +417,10 @@ BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
     "a fed command overtakes": (
         edits(Requests.submit_whole, ' and not self._sessions[""].executions', ""),
         test_first_feed_that_crosses_a_deferral_fails_no_command,
+    ),
+    "a stall is forgotten": (
+        skips(StalledQueries.add),
+        test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs,
     ),
     "no command is deferred": (
         returns(Fairness.must_defer, False),
