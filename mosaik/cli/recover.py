@@ -12,12 +12,14 @@ import click
 from mosaik._system.files import open_file
 from mosaik.admin.force_new.apply import apply_plan, identify_store
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
+from mosaik.admin.force_new.shipped import compare_with_backup
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.repair import RepairResult, repair_stores
 from mosaik.cli.options import (
     encryption_option,
     group_option,
     json_option,
+    offline_config,
     offline_config_option,
     snapshot_search_option,
     snapshots_option,
@@ -89,7 +91,7 @@ def plan(
     """Plan a new cluster from the surviving stores.
 
     URLS are all surviving stores, or copies of them. The newest log or snapshot is chosen, and the plan
-    says which entries are lost.
+    says which entries are lost. It warns if the configured continuous backup is newer.
 
     Changes no entry, term or vote, but the storage engine may run its crash recovery.
     """
@@ -103,6 +105,8 @@ def plan(
                 rolled_back=rolled_back,
                 snapshots=snapshots,
             )
+        if backup_url := offline_config().backup.url:
+            result = compare_with_backup(result, backup_url)
         try:
             output.write_bytes(plan_to_bytes(result))
         except OSError as error:

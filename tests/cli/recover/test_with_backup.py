@@ -1,0 +1,72 @@
+"""``mosaik recover plan`` compares the chosen store with the configured continuous backup."""
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from mosaik.admin.force_new.plan import RecoveryPlan, plan_from_bytes
+from mosaik.cli import main
+from mosaik.storage.backup.continuous.bucket import open_bucket
+from mosaik.storage.backup.continuous.run_format import RunHeader
+from tests.cli.recover.survivors import CLUSTER_ID, contents, survivor
+from tests.storage.support import identity
+
+Capsys = pytest.CaptureFixture[str]
+
+
+@pytest.fixture(autouse=True)
+def configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MOSAIK_BACKUP__URL", (tmp_path / "bucket").as_uri())
+
+
+def ship(directory: Path, *, count: int, term: int = 2, cluster_id: bytes = CLUSTER_ID) -> Path:
+    """Ship the log of a voter that is then lost, and return the object's path."""
+    _, entries = contents(survivor(directory, 2, count=count, term=term), 2)
+    bucket = open_bucket((directory / "bucket").as_uri())
+    stored = asyncio.run(bucket.put_run(RunHeader(identity().group, cluster_id), entries))
+    return directory / "bucket" / stored.name
+
+
+def plan(directory: Path, voters: Sequence[int] = (1, 2, 3)) -> RecoveryPlan:
+    """Plan with one survivor, whose log ends at entry 100 of term 2."""
+    output = directory / "plan.json"
+    assert main(["recover", "plan", survivor(directory, 1, voters=voters), "-o", str(output)]) == 0
+    return plan_from_bytes(output.read_bytes())
+
+
+@pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2)])
+def test_plan_behind_the_backup_names_the_lost_entries_and_the_restore(
+    tmp_path: Path, capsys: Capsys, voters: Sequence[int]
+) -> None:
+    ship(tmp_path, count=120)
+    assert not plan(tmp_path, voters).complete
+    out, err = capsys.readouterr()
+    assert "ENTRIES 101 TO 120 ARE LOST" in out
+    assert f"--cluster {CLUSTER_ID[:8].hex()}" in err
+
+
+def test_plan_with_a_longer_log_of_an_earlier_term_than_the_backup_warns(
+    tmp_path: Path, capsys: Capsys
+) -> None:
+    ship(tmp_path, count=90, term=3)
+    plan(tmp_path)
+    assert "mosaik log restore" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("count", "cluster_id"), [(100, CLUSTER_ID), (120, b"x" * 32)])
+def test_plan_ignores_a_backup_that_is_no_newer_or_of_another_cluster(
+    tmp_path: Path, capsys: Capsys, count: int, cluster_id: bytes
+) -> None:
+    ship(tmp_path, count=count, cluster_id=cluster_id)
+    assert plan(tmp_path, (1, 2)).complete
+    assert "mosaik log restore" not in capsys.readouterr().err
+
+
+def test_plan_with_an_unreadable_backup_is_written_with_a_warning(
+    tmp_path: Path, capsys: Capsys
+) -> None:
+    ship(tmp_path, count=90).write_bytes(b"corrupt")
+    plan(tmp_path)
+    assert "not compared with the continuous backup" in capsys.readouterr().err
