@@ -83,6 +83,7 @@ from mosaik.storage.backup.point import Moment
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import Decoder
+from mosaik.storage.store.format.metadata import refuse_later_log_format
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.state import starts_from
 
@@ -688,6 +689,7 @@ class BackupReader:
         return run
 
     def _begin_log(self, header: LogHeader) -> LogHeader:
+        refuse_later_log_format(header.hard_state.log_format, f"a log in the backup {self._name}")
         _require_snapshot(header)
         ref = header.snapshot
         if ref is not None and ref.last_included.index > header.last_id.index:

@@ -29,6 +29,7 @@ from mosaik.storage.backup.format import (
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.registry import open_snapshot_store
 from mosaik.storage.snapshots.stalls import StallWatch
+from mosaik.storage.store.format.metadata import refuse_later_log_format
 
 #: The bytes of entries that a caller should pass to `Bucket.put_run` at most, but for one large entry.
 RUN_SIZE: Final = 4 << 20
@@ -49,8 +50,8 @@ def open_bucket(url: str, keys: Keys = ()) -> Bucket:
 class Bucket:
     """The bases and runs in a directory or an object store. The first key encrypts new chains.
 
-    An outage or a missing object raises `SnapshotUnavailable`, a full store `StorageFull`, a missing key
-    `StorageMismatch`, and an object that is not what its name says `CorruptEntry`.
+    An outage or a missing object raises `SnapshotUnavailable`, a full store `StorageFull`, a missing key or
+    a later format `StorageMismatch`, and an object that is not what its name says `CorruptEntry`.
     """
 
     def __init__(self, store: SnapshotStore, keys: Keys = ()) -> None:
@@ -311,6 +312,7 @@ class _NameCheck:
         if header := run_header_of(content):
             self._headers += 1
             self._require(Chain.of(header.group, header.cluster_id, self._keys) == stored.chain)
+            refuse_later_log_format(header.log_format, f"the log in the backup {stored.name}")
         if isinstance(content, LogHeader):
             covered = content.snapshot.last_included.index if content.snapshot else 0
             self._require(_describe_base(content, stored.end_ms, self._keys) == stored)

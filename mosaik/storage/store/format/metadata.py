@@ -121,13 +121,18 @@ class _LogMetadataCodec(MetadataCodec[LogMetadata]):
     def decode(self, blob: bytes, *, url: str) -> LogMetadata:
         """Also refuse a later log format, before an unknown kind of entry is taken for corruption."""
         metadata = super().decode(blob, url=url)
-        if metadata.hard_state.log_format > LOG_FORMAT:
-            raise StorageMismatch(
-                f"a log has format {metadata.hard_state.log_format}; this mosaik reads up to "
-                f"{LOG_FORMAT}. Install the newer version that wrote it",
-                url=url,
-            )
+        refuse_later_log_format(metadata.hard_state.log_format, "a log", url)
         return metadata
+
+
+def refuse_later_log_format(log_format: int, subject: str, url: str = "") -> None:
+    """Raise `StorageMismatch` if only a later release can read the log that ``subject`` names."""
+    if log_format > LOG_FORMAT:
+        raise StorageMismatch(
+            f"{subject} has format {log_format}; this mosaik reads up to {LOG_FORMAT}. "
+            "Install the newer version that wrote it",
+            url=url,
+        )
 
 
 def _checksum(version: int, body: bytes) -> int:
