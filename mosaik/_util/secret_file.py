@@ -21,8 +21,9 @@ from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
-#: The start of a credential as text.
-CREDENTIAL_MARK: Final = "mosaik-credential-1."
+#: The start of a credential as text, in any format and in that of this release.
+CREDENTIAL_PREFIX: Final = "mosaik-credential-"
+CREDENTIAL_MARK: Final = f"{CREDENTIAL_PREFIX}1."
 #: The bytes of a file in which that mark is sought.
 _MAX_PEEK: Final = 4096
 _HINT: Final = (
@@ -144,7 +145,7 @@ def holds_credential(path: str | Path) -> bool | None:
     with contextlib.suppress(OSError, ValueError):
         if os.path.isfile(path):
             with open(path, "rb") as file:
-                return file.read(_MAX_PEEK).lstrip().startswith(CREDENTIAL_MARK.encode())
+                return file.read(_MAX_PEEK).lstrip().startswith(CREDENTIAL_PREFIX.encode())
     return None
 
 

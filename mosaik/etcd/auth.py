@@ -1,6 +1,6 @@
 """The Auth service. A group stores no users or roles: a credential states its own rights."""
 
-from mosaik._util.secret_file import CREDENTIAL_MARK
+from mosaik._util.secret_file import CREDENTIAL_PREFIX
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.messages import Message
@@ -10,7 +10,7 @@ from mosaik.etcd.store import Store
 
 async def serve_authenticate(store: Store, call: Call, request: Message) -> Fields:
     """Serve Authenticate. It needs no quorum, because a token is checked whenever it is used."""
-    if not (call.client.needs_password or CREDENTIAL_MARK in request.password):
+    if not (call.client.needs_password or CREDENTIAL_PREFIX in request.password):
         # Clients that still have a password of an etcd continue without it after this error.
         raise StatusError(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
     login = store.passwords.log_in(request.name, request.password)

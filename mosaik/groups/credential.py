@@ -16,6 +16,7 @@ The member key is never sent or shown. So it is also the secret that all clients
 
 import base64
 import hmac
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -24,7 +25,12 @@ from typing import Annotated, Any, Final, Self
 import msgspec
 from msgspec import Meta
 
-from mosaik._util.secret_file import CREDENTIAL_MARK, read_secret_file, write_new_file
+from mosaik._util.secret_file import (
+    CREDENTIAL_MARK,
+    CREDENTIAL_PREFIX,
+    read_secret_file,
+    write_new_file,
+)
 from mosaik._util.validation import NAME_CHARACTERS
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, ConfigError
@@ -112,9 +118,15 @@ class Credential:
         """Return the credential for the output of `reveal`, such as from an environment variable.
 
         Raises:
-            ConfigError: The text is not a complete credential.
+            ConfigError: The text is not a complete credential, or has a later format.
         """
         text = (secret.decode(errors="replace") if isinstance(secret, bytes) else secret).strip()
+        mark = re.match(rf"{CREDENTIAL_PREFIX}([0-9]{{1,5}})\.", text)
+        if mark and mark[0] != CREDENTIAL_MARK:
+            raise ConfigError(
+                f"the credential has format {mark[1]}, which this release cannot read; upgrade mosaik, "
+                "or issue the credential with this release"
+            )
         try:
             encoded = base64.b64decode(text.removeprefix(CREDENTIAL_MARK), b"-_", validate=True)
             return cls(*_parts_codec.decode(encoded))

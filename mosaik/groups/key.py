@@ -12,7 +12,7 @@ from typing import Final, Protocol, Self
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
-from mosaik._util.secret_file import CREDENTIAL_MARK, read_secret_file, write_new_file
+from mosaik._util.secret_file import CREDENTIAL_PREFIX, read_secret_file, write_new_file
 from mosaik._util.validation import Seconds, seconds
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, ConfigError
@@ -411,7 +411,7 @@ class GroupKey:
 
 
 def _refuse_credential(text: bytes, source: str) -> None:
-    if text.lstrip().startswith(CREDENTIAL_MARK.encode()):
+    if text.lstrip().startswith(CREDENTIAL_PREFIX.encode()):
         raise ConfigError(
             f"{source} holds a client's credential, but this needs the group key. A client reads "
             "its credential with Credential.from_file or Credential.from_secret"
@@ -452,7 +452,7 @@ def shared_secret(key: GroupKey | Credential) -> bytes:
 def read_key_or_credential(path: str | Path, allow_group_access: bool) -> GroupKey | Credential:
     """Read a client's key file. The errors are those of `GroupKey.from_file`."""
     text = read_secret_file(path, "key", limit=_MAX_FILE, allow_group_access=allow_group_access)
-    cls = Credential if text.lstrip().startswith(CREDENTIAL_MARK.encode()) else GroupKey
+    cls = Credential if text.lstrip().startswith(CREDENTIAL_PREFIX.encode()) else GroupKey
     return cls.from_file(path, allow_group_access=allow_group_access)
 
 

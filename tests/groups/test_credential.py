@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from mosaik import ConfigError, Credential, GroupKey
-from mosaik._util.secret_file import CREDENTIAL_MARK
+from mosaik._util.secret_file import CREDENTIAL_MARK, holds_credential, write_new_file
+from mosaik.groups.key import read_key_or_credential
 from tests.groups.bonds.test_admission import DatedValidator
 
 KEY = GroupKey.from_secret("a group key that issues")
@@ -79,3 +80,15 @@ def test_issue_refuses_an_invalid_argument(arguments: dict[str, Any], message: s
     defaults: dict[str, Any] = {"name": "web", "role": "write"}
     with pytest.raises(ConfigError, match=message):
         KEY.issue(**(defaults | arguments))
+
+
+def test_credential_of_a_later_format_is_refused_by_number_and_is_no_group_key(
+    tmp_path: Path,
+) -> None:
+    text = KEY.issue("web", role="read").reveal().replace("-1.", "-2.", 1)
+    write_new_file(path := tmp_path / "web.key", "credential", text.encode())
+    with pytest.raises(ConfigError, match="holds a client's credential"):
+        GroupKey.from_secret(text)
+    assert holds_credential(path)
+    with pytest.raises(ConfigError, match=r"has format 2.*upgrade mosaik"):
+        read_key_or_credential(path, allow_group_access=False)
