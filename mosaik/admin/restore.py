@@ -94,9 +94,9 @@ from mosaik.transport.identity import Identity
 #: The warning after a restore that has forced a new cluster.
 OTHER_HOSTS: Final = (
     "do not restore this backup on the other hosts: each restore is a separate cluster, and each would "
-    "accept writes. Stop the other members, set their data directories aside, and start them empty, so "
-    "that they join this node. If this is a copy for a test, remove [backup] and the other members' "
-    "addresses from its file"
+    "accept writes. Start this node, and then the others empty, so that they join it. If one still has "
+    "its old data, first stop it and set that aside. If this is a copy for a test, remove [backup] and "
+    "the other members' addresses from its file"
 )
 
 

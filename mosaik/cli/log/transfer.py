@@ -157,7 +157,7 @@ def backup(
 _NEW_CLUSTER_WARNING: Final = (
     "This node will be the only voter. Do this only if the old cluster will not run again:",
     "acknowledged writes that are not in this backup will be lost. Its other members join",
-    "the new one with an empty log. Set their data aside, or run `mosaik log reset` on them.",
+    "the new one with an empty log. If they have data, set it aside or run `mosaik log reset`.",
 )
 _REWIND_WARNING: Final = (
     "This node will be the only voter. Acknowledged writes after the point will be lost.",

@@ -120,7 +120,9 @@ def test_new_cluster_requires_confirmation(
     assert not (tmp_path / "lmdb").exists()
     type_reply(monkeypatch, "new")
     assert main(arguments) == 0
-    assert "do not restore this backup on the other hosts" in capsys.readouterr().err
+    output = capsys.readouterr().err
+    assert "do not restore this backup on the other hosts" in output
+    assert "If one still has its old data, first stop it" in output
     with closing(open_existing(target)) as store:
         log = store.log(IDENTITY)
         entry = log.get(1001)
