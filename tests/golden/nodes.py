@@ -40,6 +40,7 @@ __all__ = [
     "VARIANTS",
     "Shop",
     "check_node",
+    "check_repeats",
     "continuous_url",
     "encryption_options",
     "record_node",
@@ -217,3 +218,14 @@ async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster
             assert lock.holder.value == _STAGES[0].encode()
             events = watch(node.shop, "orders", type=str, since=0)
             assert [(await anext(events)).value for _ in _STAGES] == list(_STAGES)
+
+
+async def check_repeats(keys: Path, data_dir: Path) -> None:
+    """Assert that the recorded idempotency keys give their first results. They must not have expired."""
+    async with _running(keys, data_dir, "plain") as node, _client(node, keys) as client:
+        before = [item async for item in KV(client).items("ann/")]
+        for count, stage in enumerate(_STAGES, 1):
+            await client.execute(Put(f"ann/{stage}", b"value"), idempotency_key=stage)
+            applied = await node.shop.execute(Shop.place(Order(stage)), idempotency_key=stage)
+            assert applied.result == count
+        assert [item async for item in KV(client).items("ann/")] == before

@@ -22,6 +22,7 @@ import time_machine
 from mosaik.cli import main as mosaik
 from tests.golden import RECORDED, RELEASE
 from tests.golden.background import record_background
+from tests.golden.fields import list_fields
 from tests.golden.frames import list_frames
 from tests.golden.interface import list_commands, list_names, list_settings
 from tests.golden.large_tables import record_large_tables
@@ -29,7 +30,7 @@ from tests.golden.messages import list_samples
 from tests.golden.nodes import VARIANTS, encryption_options, record_node, write_keys
 from tests.storage.golden import make as stores
 
-__all__ = ["LISTINGS"]
+__all__ = ["LISTINGS", "RECORDED_AT"]
 
 LISTINGS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
     "names.txt": list_names,
@@ -37,9 +38,10 @@ LISTINGS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
     "settings.txt": list_settings,
     "messages.txt": list_samples,
     "frames.txt": list_frames,
+    "fields.txt": list_fields,
 }
 #: The nodes run in the past, so that no test depends on how recently they were recorded.
-_TIME: Final = datetime(2025, 1, 1, tzinfo=UTC)
+RECORDED_AT: Final = datetime(2025, 1, 1, tzinfo=UTC)
 
 
 def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -50,7 +52,7 @@ def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 def _record_nodes(archive: Path) -> None:
     """Record them as an archive, which keeps the modes of the key files and is small."""
-    with TemporaryDirectory() as directory, chdir(directory), time_machine.travel(_TIME):
+    with TemporaryDirectory() as directory, chdir(directory), time_machine.travel(RECORDED_AT):
         write_keys(Path("keys"))
         for variant in VARIANTS:
             groups = asyncio.run(record_node(Path("keys"), Path(variant), variant))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict, defaultdict, deque
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from pathlib import Path
 from typing import Any, Final
 from unittest.mock import Mock
 from uuid import UUID
@@ -19,12 +20,15 @@ import pytest
 from mosaik.discovery import mdns
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.clients.lanes import Lanes
+from mosaik.groups.runtime.machine.keys.table import KeyRow, KeyTable
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
 from mosaik.state_machine.values.shapes import STANDARD
 from mosaik.state_machine.values.table import Table
+from mosaik.storage.data_dir.retired_keys import KeyFloor
+from mosaik.storage.data_dir.unrestored import Unrestored
 
 #: Snapshots and results hold a value in the same form.
 _VALUES: Final[list[tuple[Any, str]]] = [
@@ -122,3 +126,34 @@ def test_mdns_announcement_keeps_its_names() -> None:
     search.record("name", {"peer": "01" * 32, "a0": "10.0.0.1:4433"})
     assert search.hints == {PeerId.from_bytes(b"\1" * 32): ("10.0.0.1:4433",)}
     assert (mdns.SERVICE, search._prefix) == ("_mosaik._tcp.local.", "7981345a67f2a434")
+
+
+#: The rows of a snapshot with three idempotency keys. The first two, and their results, are in pages.
+_KEY_ROWS: Final = (
+    "9496080000ff9195cd03e8cd0bb80381a3616e6e0381c40b7373737373737373616e6e0300960a0002cd07d0c450"
+    "01010101010101010101010101010101010101010101010100000000000003e80000000000000028020202020202"
+    "02020202020202020202020202020202020200000000000007d00000000000000050c2960b0002cd07d0c41228b5"
+    "2ffd200949000092c402a131c402a132c29509cd0bb81ec428030303030303030303030303030303030303030303"
+    "0303030000000000000bb8000000000000007891c402a133"
+)
+
+
+def test_pages_of_idempotency_keys_give_their_indices_and_results() -> None:
+    table = KeyTable()
+    table.load(iter(msgspec.msgpack.decode(bytes.fromhex(_KEY_ROWS), type=list[KeyRow])))
+    for number in (1, 2, 3):
+        hashes = bytes([number]) * 24
+        use = table.find(hashes, 3000)
+        assert use is not None
+        assert use[:3] == (hashes, 1000 * number, 10 * number)
+        assert table.result(use) == msgspec.msgpack.encode(str(number))
+
+
+def test_data_directory_keeps_the_paths_of_retired_keys_and_unrestored_groups(
+    tmp_path: Path,
+) -> None:
+    group = bytes(range(32))
+    (tmp_path / "retired-keys/18191a1b1c1d1e1f/2").mkdir(parents=True)
+    (tmp_path / "unrestored" / group.hex()).mkdir(parents=True)
+    assert KeyFloor(tmp_path, group).read() == 2
+    assert Unrestored(tmp_path).groups() == [group]

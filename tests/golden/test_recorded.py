@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import re
+from datetime import timedelta
 from difflib import unified_diff
 from pathlib import Path
 
 import msgspec
 import pytest
+import time_machine
 
 from tests.golden import RECORDED, RELEASE, unpack
 from tests.golden.background import check_background
 from tests.golden.large_tables import RowPlace, check_large_tables
 from tests.golden.messages import codecs, library_modules, show
-from tests.golden.nodes import VARIANTS, check_node, continuous_url, restore_node
-from tests.golden.record import LISTINGS
+from tests.golden.nodes import VARIANTS, check_node, check_repeats, continuous_url, restore_node
+from tests.golden.record import LISTINGS, RECORDED_AT
 
 #: Every recorded release, and this one even if it has yet to be recorded. The data of 0.12 is refused.
 RELEASES = {RELEASE, *(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("release-*"))}
@@ -79,6 +81,12 @@ def test_recorded_node_starts_with_its_state(variant: str) -> None:
 def test_recorded_backup_restores_its_state(variant: str, kind: str) -> None:
     restore_node(variant, f"{variant}.backup" if kind == "file" else continuous_url(variant))
     asyncio.run(check_node(Path("keys"), Path("restored"), variant, is_new_cluster=True))
+
+
+@pytest.mark.usefixtures("unpacked")
+def test_recorded_node_does_not_apply_a_repeat_of_its_keyed_commands() -> None:
+    with time_machine.travel(RECORDED_AT + timedelta(minutes=10)):
+        asyncio.run(check_repeats(Path("keys"), Path("plain")))
 
 
 @pytest.mark.usefixtures("unpacked")
