@@ -23,6 +23,7 @@ from mosaik import (
 )
 from mosaik.machines import KeyValue
 from mosaik.state_machine.protocol.calls import Command
+from tests.endurance.turnover import Entry
 
 #: The most shipped parcels that the ledger keeps, so that its state levels off.
 KEPT_PARCELS: Final = 50
@@ -54,6 +55,15 @@ class Books(NamedTuple):
     weighed: int
     weight: int
     backfills: int
+
+
+class Journal(NamedTuple):
+    """How many entries were ever added and deleted, and those that the table and its index have."""
+
+    recorded: int
+    expired: int
+    numbers: list[int]
+    indexed: list[int]
 
 
 @dataclass
@@ -113,6 +123,10 @@ class Ledger(Machine, name="ledger", tasks=[ship, weigh]):
     weight: int = 0
     accounts: Table[int, Account]
     backfills: int = 0
+    entries: Table[int, Entry]
+    by_id: Annotated[Table[str, int], IndexOf("entries", "id", unique=True)]
+    recorded: int = 0
+    expired: int = 0
 
     @command
     def add(self) -> Receipt:
@@ -197,6 +211,20 @@ class Ledger(Machine, name="ledger", tasks=[ship, weigh]):
     @command
     def count_backfill(self) -> None:
         self.backfills += 1
+
+    @command
+    def record(self, number: int) -> int:
+        self.entries[number] = Entry(f"entry-{number}", "customer", 1)
+        self.recorded += 1
+        return self.recorded
+
+    @command
+    def expire(self, stop: int) -> None:
+        self.expired += self.entries.delete_range(stop=stop)
+
+    @query
+    def read_journal(self) -> Journal:
+        return Journal(self.recorded, self.expired, [*self.entries], sorted(self.by_id.values()))
 
     @query
     def read_accounts(self, start: int) -> list[tuple[int, str, int]]:

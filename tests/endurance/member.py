@@ -5,7 +5,7 @@ It is the `wrapper` of a `Cluster`, and runs instead of the command that follows
 
 Its events and requests are those of ``mosaik node``, and concern the store. It also reports
 ``progress``. SIGHUP reloads the key, and SIGUSR1 finishes its rotation. SIGUSR2 scans the ledger's
-accounts. It exits on any error.
+accounts and journal. It exits on any error.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ from mosaik.streams import Gap
 from tests.endurance.machines import Ledger, store
 from tests.endurance.rows import summarize
 from tests.endurance.usage import resident_memory
+from tests.endurance.witnesses import share_witness_files
 from tests.processes.support.leased_reads import report_leased_reads
 
 __all__ = ["LEDGER", "Listener", "Tick", "fail_on_unhandled_error"]
@@ -57,6 +58,8 @@ _CACHED_ENTRIES: Final = 1024
 #: Likewise for a `Machine`'s decoded values, and for the shards of a collection, which stay when they empty.
 _CACHED_BYTES: Final = 64 << 10
 _SHARDS: Final = 31
+#: Likewise for the buckets of the index of idempotency keys.
+_KEY_BUCKETS: Final = 64
 #: On a busy machine, any member may lose its lease as a slow holder. Its round would wait a minute for that.
 _WITHHOLD_SECONDS: Final = 2.0
 
@@ -118,14 +121,18 @@ async def _consume(network: Network, listener: Listener) -> None:
 
 
 async def _report_progress(
-    ledger: Group[Any, Any, Any], listener: Listener, report: ReportEvent
+    keys: Group[Any, Any, Any],
+    ledger: Group[Any, Any, Any],
+    listener: Listener,
+    report: ReportEvent,
 ) -> None:
     while True:
         books: list[int] = []
         with suppress(QueryOffline):
             books += await ledger.query(Ledger.books(), Consistency.WEAK)
         heard = {producer: tick.sent_at for producer, tick in listener.newest.items()}
-        report("progress", books=books, heard=heard, counts=listener.counts)
+        witnessed = keys._running.activity.counters.queries_witnessed
+        report("progress", books=books, heard=heard, counts=listener.counts, witnessed=witnessed)
         await asyncio.sleep(0.5)
         report("memory", mib=resident_memory(os.getpid()))
 
@@ -144,9 +151,10 @@ async def _report_scans(
                 if not (
                     more := await ledger.query(Ledger.read_accounts(start), Consistency.STRONG)
                 ):
+                    journal = await ledger.query(Ledger.read_journal(), Consistency.STRONG)
                     break
                 rows += more
-        report("scan", scan=list(summarize(rows)))
+        report("scan", scan=list(summarize(rows)), journal=list(journal))
 
 
 async def _rotate(
@@ -184,9 +192,12 @@ async def _serve(config: Config, report: ReportEvent) -> None:
     def report_of_ledger(event: str, **fields: object) -> None:
         report(f"ledger {event}", **fields)
 
-    async with Network(config=config) as network:
+    assert config.network.data_dir is not None
+    network = Network(config=config)
+    share_witness_files(network, Path(config.network.data_dir))
+    async with network:
         report("listening", peer=str(network.peer))
-        keys = network.groups().with_key(key).with_state_machine(machine).join()
+        keys = network.groups().with_key(key).with_backup(None).with_state_machine(machine).join()
         builder = network.groups().with_key(key.derive(LEDGER))
         ledger = builder.with_state_machine(create_machine(config.groups[LEDGER].machine)).join()
         duties: list[Coroutine[Any, Any, Any]] = [
@@ -197,7 +208,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
             serve_requests(keys, machine, report),
             _produce(network),
             _consume(network, listener),
-            _report_progress(ledger, listener, report),
+            _report_progress(keys, ledger, listener, report),
             _report_scans(ledger, scan_wanted, report),
             _rotate(signals, key_file, (keys, ledger), report),
         ]
@@ -219,6 +230,9 @@ def _main() -> None:
             patch("mosaik.groups.config.Parameters", small_cache),
             patch("mosaik.machines.machine.cells._CACHE_BYTES", _CACHED_BYTES),
             patch("mosaik.machines.machine.rows.collection._SHARDS", _SHARDS),
+            patch("mosaik.groups.runtime.machine.keys.index.BUCKETS", _KEY_BUCKETS),
+            # So few keys would never reach the page file.
+            patch("mosaik.groups.runtime.machine.keys.pages.FILE_THRESHOLD", 0),
             patch("mosaik.consensus.raft.lease.WITHHOLD_SECONDS", _WITHHOLD_SECONDS),
         ):
             run_async(_serve(config, writer.report))

@@ -30,8 +30,9 @@ from mosaik.machines.key_value import Get
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import ProcessEvent
-from tests.endurance import machines, member, purges
-from tests.endurance.machines import CountingLedger, SortingLedger
+from tests.endurance import backups, machines, member, purges
+from tests.endurance.journal import KEY_PERIOD
+from tests.endurance.machines import CountingLedger, Journal, SortingLedger
 from tests.endurance.rows import Scan
 from tests.endurance.usage import Children, Usage, measure
 from tests.endurance.workload import TIMEOUT, Site, Workload, connect, until
@@ -63,7 +64,7 @@ def make_cluster(directory: Path, storage: str) -> Cluster:
     cluster = Cluster(
         directory,
         storage=storage,
-        consensus={**FAST, "read_lease": _READ_LEASE},
+        consensus={**FAST, "read_lease": _READ_LEASE, "idempotency_period": KEY_PERIOD},
         snapshots={"entries": 500},
         machine=f"{machines.__name__}:store",
         instrumented=True,
@@ -73,6 +74,7 @@ def make_cluster(directory: Path, storage: str) -> Cluster:
         node.settings["storage"]["url"] = node.storage.removeprefix("switched+")
         node.settings["storage"] |= {"rows": "file", "row_memory": _ROW_MEMORY}
         _install(machines.Ledger, node)
+    backups.configure(cluster)
     return cluster
 
 
@@ -104,6 +106,8 @@ class Run:
         self._builds: Final = cycle(machines.BUILDS)
         self._children: Final = Children()
         self._key = cluster.key
+        #: By process, because a restart resets the counter.
+        self._witnessed: Final[dict[int, int]] = {}
 
     async def run(self) -> Counter[str]:
         """Run all rounds, and return what was done and checked."""
@@ -168,6 +172,7 @@ class Run:
             await asyncio.sleep(self._rng.uniform(1, 3))
             what = await (self._purge_during if has_purge else self._interrupt_work)(disturb)
             await self._wait_for_recovery()
+            await self._check_witnesses()
             await asyncio.gather(self._workload.check_progress(), asyncio.sleep(1))
         await self._workload.check_window()
         books = await self._workload.check_ledger(self._counts["upgrades"])
@@ -175,7 +180,7 @@ class Run:
             lambda: all(_progress(node)["books"] == list(books) for node in self._cluster),
             f"every member has {books}",
         )
-        await asyncio.gather(*map(self._check_rows, self._cluster))
+        await asyncio.gather(*map(self._check_rows, self._cluster), self._check_backup())
         pids = [node.process.pid for node in self._cluster]
         await until(lambda: not self._children.surplus(pids), "surplus child processes have ended")
         self._counts["child processes seen"] = self._children.count
@@ -209,10 +214,11 @@ class Run:
 
         await self._execute(self._workload.rows.mark(None))
         begun = asyncio.Event()
-        async with self._ledger_operator() as operator, asyncio.TaskGroup() as tasks:
-            purge = tasks.create_task(purges.purge(operator, begun))
-            await begun.wait()
-            what = await self._interrupt_work(count_and_disturb)
+        with self._workload.journal.purging():
+            async with self._ledger_operator() as operator, asyncio.TaskGroup() as tasks:
+                purge = tasks.create_task(purges.purge(operator, begun))
+                await begun.wait()
+                what = await self._interrupt_work(count_and_disturb)
         await asyncio.to_thread(purges.check_erased, self._cluster)
         await self._execute(self._workload.rows.mark(MARK))
         self._counts["purges"] += 1
@@ -222,11 +228,36 @@ class Run:
         before = len(_events(node, "scan"))
         node.process.send_signal(signal.SIGUSR2)
         await until(lambda: len(_events(node, "scan")) > before, f"{node.name} has read its rows")
-        scan = Scan(*_events(node, "scan")[-1]["scan"])
+        event = _events(node, "scan")[-1]
+        self._workload.journal.check(node.name, Journal(*event["journal"]))
+        scan = Scan(*event["scan"])
         self._workload.rows.check(node.name, scan, self._counts["backfills"])
         self._counts["rows compared"] += scan.rows
         size = measure(node.process.pid, node.data_dir / "pages").disk
         assert size < _MAX_ROWS_MIB, f"the rows of {node.name} take {size:.1f} MiB"
+
+    async def _check_backup(self) -> None:
+        workload = self._workload
+        # This command changes nothing, and its index follows all the work of the round.
+        index = int(await workload.sites[0].ledger.execute(machines.Ledger.annotate({})))
+        state = await backups.read_state(self._cluster, index)
+        workload.rows.check("the backup", backups.scan_of(state), self._counts["backfills"])
+        workload.journal.check("the backup", backups.journal_of(state))
+        self._counts["backups compared"] += 1
+
+    async def _check_witnesses(self) -> None:
+        """Wait for a witnessed read of the store. A stale one fails the check of its window."""
+
+        def count() -> int:
+            for node in self._cluster:
+                self._witnessed[node.process.pid] = _progress(node)["witnessed"]
+            return sum(self._witnessed.values())
+
+        if "://" in self._cluster.nodes[0].storage:  # A log on a database server has no witnesses.
+            return
+        before = count()
+        await until(lambda: count() > before, "a read of the store is witnessed")
+        self._counts["witnessed reads"] = count()
 
     async def _wait_for_recovery(self) -> None:
         """Wait until each member has a new item from every member's stream, and reads under a lease again."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from mosaik.testing import MachineHarness
-from tests.endurance import purges, rows, run
+from tests.endurance import backups, purges, rows, run
 from tests.endurance.machines import Books, CostlyLedger, CountingLedger, FreeLedger, Ledger
 from tests.endurance.rows import RowModel, summarize
 from tests.endurance.workload import Workload
@@ -62,3 +63,22 @@ def test_value_outside_the_rows_counts_as_neither_stored_nor_erased(tmp_path: Pa
         purges.check_stored(cluster)
     with pytest.raises(AssertionError, match="still has"):
         purges.check_erased(cluster)
+
+
+def test_value_in_the_backup_does_not_count_as_erased(tmp_path: Path) -> None:
+    cluster = run.make_cluster(tmp_path, "sqlite")
+    (backups.bucket_of(cluster) / "old.run").write_text(MARK)
+    with pytest.raises(AssertionError, match="the backup still has"):
+        purges.check_erased(cluster)
+
+
+async def test_purge_with_an_obstacle_fails_although_every_member_is_done(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(purges, "TIMEOUT", 0)
+    report = Mock(index=1, is_complete=False, outstanding=(), members=(), obstacles=("a backfill",))
+    operator = AsyncMock()
+    operator.purge.return_value = report
+    operator.purge_status.return_value = report
+    with pytest.raises(AssertionError, match=r"not complete.*a backfill"):
+        await purges.purge(operator, asyncio.Event())

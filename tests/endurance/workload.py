@@ -30,9 +30,11 @@ from mosaik.testing import Cluster, ClusterNode, Recorder
 from mosaik.testing.linearizability import assert_linearizable
 from mosaik.testing.processes.process import RequestFailed
 from mosaik.transport.tls import TlsTransport
+from tests.endurance.journal import JournalModel
 from tests.endurance.machines import FEES, KEPT_PARCELS, Books, Ledger, store
 from tests.endurance.member import LEDGER
 from tests.endurance.rows import RowModel
+from tests.endurance.witnesses import share_witness_files
 from tests.testing.linearizability.key_value_model import KeyValueModel
 
 __all__ = ["TIMEOUT", "Mirror", "Site", "Workload", "connect", "until"]
@@ -54,6 +56,7 @@ _PROGRESS: Final = (
     "timers",
     "tasks",
     "writes of rows",
+    "repeats",
 )
 
 
@@ -109,16 +112,19 @@ def connect(cluster: Cluster, node: ClusterNode, key: GroupKey) -> Site:
         client(key=key, machine=store()),
         client(key=key.derive(LEDGER), machine=Ledger()),
     )
+    share_witness_files(keys, node.data_dir)
+    share_witness_files(ledger, node.data_dir)
     return Site(node, keys, ledger)
 
 
 class Workload:
-    """Reads, writes, locks, watches, timers, tasks, rows, indexes and failing commands.
+    """Reads, writes, locks, watches, timers, tasks, rows, indexes, idempotency keys and failing commands.
 
     Attributes:
         sites: The clients. Set or replace them while there is neither `load` nor `watches`.
         counts: What was done and checked so far.
         rows: What the ledger's accounts must hold.
+        journal: What its journal must hold.
         has_purge: Whether the ledger is purged in this round.
     """
 
@@ -126,6 +132,7 @@ class Workload:
         self.sites: list[Site] = []
         self.counts: Final[Counter[str]] = Counter()
         self.rows: Final = RowModel(sites, seed)
+        self.journal: Final = JournalModel(self.counts, seed)
         self.has_purge = False
         self._dropped_receipts = 0
         self._rng: Final = random.Random(seed)
@@ -164,7 +171,14 @@ class Workload:
                 await asyncio.sleep(self._rng.uniform(0, 0.05))  # leave the processor to the nodes
 
         # One task only reads, so that a blocked write does not keep it from a deposed leader.
-        calls = (self._read, self._write, self._ask_member, self._book, self._hold_lock)
+        calls = (
+            self._read,
+            self._write,
+            self._ask_member,
+            self._book,
+            self._record,
+            self._hold_lock,
+        )
         async with asyncio.TaskGroup() as tasks:
             for site in self.sites:
                 for call in calls:
@@ -259,6 +273,11 @@ class Workload:
         else:
             with self._unless_purged(), pytest.raises(Rejected, match="refused on purpose"):
                 await site.ledger.execute(Ledger.refuse())
+
+    async def _record(self, site: Site) -> None:
+        await self.journal.record(site.ledger)
+        await self.journal.repeat(site.ledger)
+        await asyncio.sleep(0.1)  # so that the other calls keep their share of the processor
 
     async def _hold_lock(self, site: Site) -> None:
         try:
