@@ -268,12 +268,17 @@ class Run:
             return len(heard) == len(cluster.nodes)
 
         await until(lambda: all(map(hears_all, cluster)), "every member hears every producer")
-        before = {node: _leased_reads(node) for node in cluster}
-        await until(
-            lambda: all(_leased_reads(node) > before[node] for node in cluster),
-            "every member has served a read under a lease",
-        )
+        await asyncio.gather(*map(self._check_lease, cluster))
         await cluster.wait_online(timeout=TIMEOUT)
+
+    async def _check_lease(self, node: ClusterNode) -> None:
+        """Read until a member answers under a lease. On a busy machine, the load's reads are too rare."""
+        before = _leased_reads(node)
+        deadline = time.monotonic() + TIMEOUT
+        while _leased_reads(node) == before:
+            assert time.monotonic() < deadline, f"{node.name} has served no read under a lease"
+            await self._workload.read_through(node)
+            await asyncio.sleep(0.01)
 
     async def _choose_victim(self, among: tuple[ClusterNode, ...]) -> tuple[ClusterNode, str]:
         leader = await self._cluster.leader(timeout=TIMEOUT)

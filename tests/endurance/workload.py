@@ -211,6 +211,12 @@ class Workload:
         recorder, key = self._choose_key()
         await recorder.query(site.keys, Get(key), client=f"reader at {site.node.name}")
 
+    async def read_through(self, node: ClusterNode) -> None:
+        """Add a read through a member's own handle to the history."""
+        recorder, key = self._choose_key()
+        with suppress(MosaikError):
+            await recorder.query(node, Get(key), client=f"lease check at {node.name}")
+
     async def _write(self, site: Site) -> None:
         recorder, key = self._choose_key()
         command = self._choose_command(key)
