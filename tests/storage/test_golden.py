@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from examples.journal import Journal
+from mosaik._system.disk_space import MAPS_EXTEND_FILES
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
@@ -108,7 +109,10 @@ def test_store_of_0_12_is_refused_with_its_files_unchanged(
     before = {path: path.read_bytes() for each in patterns for path in tmp_path.glob(each)}
     with pytest.raises(StorageMismatch, match=REFUSAL):
         open_storage(backend, peer=PEER, data_dir=tmp_path)
-    assert {path: path.read_bytes() for path in before} == before
+    for path, contents in before.items():
+        # These files were recorded on Linux. Windows fills one with zeros up to the size of its map.
+        size = path.stat().st_size if MAPS_EXTEND_FILES and path.name == "data.mdb" else 0
+        assert path.read_bytes() == contents.ljust(size, b"\0"), path
 
 
 @pytest.mark.slow
