@@ -118,6 +118,8 @@ class ReferenceSessions:
         finished = max(finished, header.first_unanswered - 1)
         is_command = header.op in (SessionOp.COMMAND, SessionOp.REPEAT)
         is_next = is_command and header.sequence == finished + 1
+        if header.op is SessionOp.REPEAT and not header.key:
+            is_next = False  # Without a first attempt, it has no command to apply.
         self._sessions[header.session] = began, time_ms, finished + is_next
         # A forward jump of the leader's clock ages every session and key.
         for session, (began, last_used, _) in list(self._sessions.items()):
