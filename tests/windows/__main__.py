@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 
-from tests.run import ROOT, WORKERS
+from tests.run import ROOT
 from tests.windows.wine import missing_programs, run_python, running_wine
 
 
@@ -19,7 +19,9 @@ def main(arguments: list[str]) -> int:
     with running_wine():
         if arguments:
             return run_python(*pytest, *arguments)
-        portable = run_python(*pytest, *WORKERS, "2", "@tests/windows/portable.txt")
+        # One test at a time. Each file operation passes through Wine's one server, so the nodes of two
+        # tests would take longer to start than a `Cluster` waits.
+        portable = run_python(*pytest, "@tests/windows/portable.txt")
         mixed = subprocess.call(
             [sys.executable, *pytest, "-s", "tests/windows/with_wine.py"], cwd=ROOT
         )
