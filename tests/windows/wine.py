@@ -58,7 +58,10 @@ ENVIRONMENT: Final = {
     "WINEPATH": f"Z:{_BASE}/Library/bin",
     # Wine's WMI is incomplete, and Python does without it. The others would open dialogs or add menus.
     # RocksDB needs Microsoft's C++ library, which comes with Python.
-    "WINEDLLOVERRIDES": "wbemprox,mscoree,mshtml,winedbg.exe,winemenubuilder.exe=;msvcp140=n,b",
+    # The desktop would keep the pipes of the process that first needs it, so a test would wait forever.
+    "WINEDLLOVERRIDES": (
+        "wbemprox,mscoree,mshtml,winedbg.exe,winemenubuilder.exe,explorer.exe=;msvcp140=n,b"
+    ),
 }
 
 
