@@ -152,9 +152,9 @@ async def _report_scans(
                     more := await ledger.query(Ledger.read_accounts(start), Consistency.STRONG)
                 ):
                     journal = await ledger.query(Ledger.read_journal(), Consistency.STRONG)
+                    report("scan", scan=list(summarize(rows)), journal=list(journal))
                     break
                 rows += more
-        report("scan", scan=list(summarize(rows)), journal=list(journal))
 
 
 async def _rotate(

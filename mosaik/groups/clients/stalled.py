@@ -8,7 +8,7 @@ in turn, and depose each leader, until its timeout. With it, the query fails whe
 from typing import Final
 
 from mosaik.errors import TimeLimitExceeded
-from mosaik.primitives.peer import PeerId
+from mosaik.primitives.ids import PeerId
 
 #: The most queries that are remembered. Each takes about 300 bytes.
 _MAX_QUERIES: Final = 256

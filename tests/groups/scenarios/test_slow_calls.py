@@ -385,8 +385,8 @@ async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs(
         client = await group.connect()
         impatient.append(client)
         call = client.query(Counter.Value(), timeout=6)
-        (error,) = await asyncio.gather(call, return_exceptions=True)
-        assert isinstance(error, TimeLimitExceeded)
+        outcomes = await asyncio.gather(call, return_exceptions=True)
+        assert isinstance(outcomes[0], TimeLimitExceeded)
         assert len(ran) <= len(group.groups)
 
         impatient.clear()
