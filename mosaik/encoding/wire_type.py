@@ -296,9 +296,11 @@ class _Translator:
         if not tagged and not any(self._is_translated(it) for _, it in annotations_within(part)):
             return part
         part = unaliased(part)
+        origin, args = get_origin(part) or part, get_args(part)
+        if args and origin in (Final, typing.Required, typing.NotRequired):
+            return self.translate(args[0])
         if self._is_extended and (extension := self._extension(part)) is not None:
             return extension
-        origin, args = get_origin(part) or part, get_args(part)
         if origin is Annotated:
             return Annotated[self.translate(args[0], tagged=tagged), *args[1:]]
         if is_union(part):
@@ -313,10 +315,7 @@ class _Translator:
             return self._stand_in(part, tagged=tagged or self._has_tag(origin))
         if origin is Literal or not args:
             return validated_class(part) or part
-        inner = tuple(map(self.translate, args))
-        if origin in (Final, typing.Required, typing.NotRequired):
-            return inner[0]
-        return origin[inner]
+        return origin[tuple(map(self.translate, args))]
 
     def _stand_in(self, record: Any, *, tagged: bool) -> Any:
         cls = get_origin(record) or record

@@ -6,7 +6,7 @@
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
-from typing import Annotated, Any, Final, NamedTuple, NotRequired
+from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -141,6 +141,18 @@ FORGED: Final[st.SearchStrategy[Any]] = st.recursive(
     ),
     max_leaves=4,
 )
+
+
+class Shift(TypedDict):
+    start: Required[Aware]
+    end: NotRequired[datetime]
+    pause: NotRequired[time]
+
+
+def test_zoned_times_arrive_in_required_and_optional_keys_of_a_typed_dict() -> None:
+    codec = codec_of(Shift)
+    sent = Shift(start=REPEATED, end=REPEATED.replace(fold=1), pause=time(9, tzinfo=BERLIN))
+    assert repr(sorted(codec.decode(codec.encode(sent)).items())) == repr(sorted(sent.items()))
 
 
 def verdict(of: Any, first: str, forged: Any) -> str:
