@@ -76,6 +76,11 @@ def recover() -> None:
     is_flag=True,
     help="The database server was restored to an earlier state, so the nodes refuse their stores.",
 )
+@click.option(
+    "--ignore-backup",
+    is_flag=True,
+    help="Plan even if the continuous backup is newer, and lose the commands that only it holds.",
+)
 @snapshot_search_option
 @offline_config_option
 @encryption_option
@@ -85,13 +90,14 @@ def plan(
     group: str | None,
     output: Path,
     rolled_back: bool,
+    ignore_backup: bool,
     snapshots: tuple[str, ...],
     as_json: bool,
 ) -> None:
     """Plan a new cluster from the surviving stores.
 
     URLS are all surviving stores, or copies of them. The newest log or snapshot is chosen, and the plan
-    says which entries are lost. It warns if the configured continuous backup is newer.
+    says which entries are lost. No plan is written if the configured continuous backup is newer.
 
     Changes no entry, term or vote, but the storage engine may run its crash recovery.
     """
@@ -105,8 +111,7 @@ def plan(
                 rolled_back=rolled_back,
                 snapshots=snapshots,
             )
-        if backup_url := offline_config().backup.url:
-            result = compare_with_backup(result, backup_url)
+        result = compare_with_backup(result, offline_config().backup.url, accept_loss=ignore_backup)
         try:
             output.write_bytes(plan_to_bytes(result))
         except OSError as error:

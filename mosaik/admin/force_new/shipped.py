@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mosaik.admin.force_new.plan import RecoveryPlan
 from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import run_blocking
-from mosaik.errors import MosaikError
+from mosaik.errors import ConfigError, MosaikError
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries
@@ -19,40 +19,57 @@ from mosaik.storage.backup.continuous.names import BackupObject, Chain
 from mosaik.storage.backup.format import LogHeader
 
 
-def compare_with_backup(plan: RecoveryPlan, url: str) -> RecoveryPlan:
-    """Warn if the backup at ``url`` is newer, and return the plan with the loss that it shows. Blocks.
+def compare_with_backup(plan: RecoveryPlan, url: str | None, *, accept_loss: bool) -> RecoveryPlan:
+    """Return the plan with the loss that the backup at ``url`` shows. Blocks.
 
     A backup that cannot be read only causes a warning, because it may be lost along with the voters.
+
+    Raises:
+        ConfigError: The backup is newer than the chosen store, and ``accept_loss`` is False.
     """
+    if not url:
+        if not plan.complete:
+            warn(
+                "no continuous backup is configured here. If the group has one, it may be newer "
+                "than these stores: plan again with --config"
+            )
+        return plan
     try:
-        return run_blocking(lambda: _compare(plan, url))
+        bucket = open_bucket(url, keys_in_use().keys)
+        newer = run_blocking(lambda: _find_newer(plan, bucket))
     except MosaikError as error:
         warn(
             f"the plan was not compared with the continuous backup, which may be newer: {error}. "
             "If you can make it readable, plan again"
         )
         return plan
+    if newer is None:
+        return plan
+    problem = (
+        f"the continuous backup is newer than the surviving stores: {bucket.url} ends at {newer.end}. "
+        "A recovery loses commands that it holds. To keep them, set the data directories aside, "
+        f"and pass that URL to `mosaik log restore --new-cluster --group {newer.chain.group} "
+        f"--cluster {newer.chain.cluster}`"
+    )
+    if not accept_loss:
+        raise ConfigError(f"{problem}. If it cannot be restored, plan again with --ignore-backup")
+    warn(problem)
+    first = plan.position.index + 1
+    last = max(newer.last, plan.lost_indexes[1] if plan.lost_indexes else 0)
+    return replace(plan, complete=False, lost_indexes=(first, last) if first <= last else None)
 
 
-async def _compare(plan: RecoveryPlan, url: str) -> RecoveryPlan:
+async def _find_newer(plan: RecoveryPlan, bucket: Bucket) -> BackupObject | None:
+    """Return the cluster's newest object if it is ahead of the chosen store. Closes the bucket."""
     chain = Chain.of(bytes.fromhex(plan.group), bytes.fromhex(plan.cluster_id), ())
-    bucket = open_bucket(url, keys_in_use().keys)
     try:
         own = [it for it in await bucket.list(chain.group) if it.chain.cluster == chain.cluster]
         newest = max(own, key=lambda each: each.last, default=None)
         if newest is None or not await _is_ahead(bucket, newest, plan.position):
-            return plan
+            return None
+        return newest
     finally:
         await bucket.close()
-    warn(
-        f"THE CONTINUOUS BACKUP IS NEWER than the chosen store: {bucket.url} ends at {newest.end}. "
-        "This plan loses commands that the backup holds. To keep them, set the data directories aside, "
-        f"and pass that URL to `mosaik log restore --new-cluster --group {chain.group} "
-        f"--cluster {chain.cluster}` instead"
-    )
-    first = plan.position.index + 1
-    last = max(newest.last, plan.lost_indexes[1] if plan.lost_indexes else 0)
-    return replace(plan, complete=False, lost_indexes=(first, last) if first <= last else None)
 
 
 async def _is_ahead(bucket: Bucket, stored: BackupObject, end: Cursor) -> bool:

@@ -29,30 +29,44 @@ def ship(directory: Path, *, count: int, term: int = 2, cluster_id: bytes = CLUS
     return directory / "bucket" / stored.name
 
 
-def plan(directory: Path, voters: Sequence[int] = (1, 2, 3)) -> RecoveryPlan:
+def plan(directory: Path, voters: Sequence[int] = (1, 2, 3), *options: str) -> RecoveryPlan:
     """Plan with one survivor, whose log ends at entry 100 of term 2."""
     output = directory / "plan.json"
-    assert main(["recover", "plan", survivor(directory, 1, voters=voters), "-o", str(output)]) == 0
+    url = survivor(directory, 1, voters=voters)
+    assert main(["recover", "plan", url, "-o", str(output), *options]) == 0
     return plan_from_bytes(output.read_bytes())
 
 
 @pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2)])
-def test_plan_behind_the_backup_names_the_lost_entries_and_the_restore(
+def test_plan_that_ignores_a_newer_backup_names_the_lost_entries(
     tmp_path: Path, capsys: Capsys, voters: Sequence[int]
 ) -> None:
     ship(tmp_path, count=120)
-    assert not plan(tmp_path, voters).complete
+    assert not plan(tmp_path, voters, "--ignore-backup").complete
     out, err = capsys.readouterr()
     assert "ENTRIES 101 TO 120 ARE LOST" in out
     assert f"--cluster {CLUSTER_ID[:8].hex()}" in err
 
 
-def test_plan_with_a_longer_log_of_an_earlier_term_than_the_backup_warns(
-    tmp_path: Path, capsys: Capsys
+@pytest.mark.parametrize(("count", "term"), [(120, 2), (90, 3)])
+def test_plan_behind_the_backup_is_refused_and_names_the_restore(
+    tmp_path: Path, capsys: Capsys, count: int, term: int
 ) -> None:
-    ship(tmp_path, count=90, term=3)
+    ship(tmp_path, count=count, term=term)
+    output = tmp_path / "plan.json"
+    assert main(["recover", "plan", survivor(tmp_path, 1), "-o", str(output)]) != 0
+    assert not output.exists()
+    error = capsys.readouterr().err
+    assert "mosaik log restore" in error
+    assert "--ignore-backup" in error
+
+
+def test_plan_that_may_lose_commands_says_that_it_knows_no_backup(
+    tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("MOSAIK_BACKUP__URL")
     plan(tmp_path)
-    assert "mosaik log restore" in capsys.readouterr().err
+    assert "plan again with --config" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("count", "cluster_id"), [(100, CLUSTER_ID), (120, b"x" * 32)])
