@@ -36,6 +36,7 @@ def test_late_import_is_changed_only_while_its_content_differs(
     assert str(file) not in files.scan()
 
 
+@pytest.mark.slow
 def test_edit_between_an_import_and_the_next_scan_counts_as_a_change(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -46,6 +47,7 @@ def test_edit_between_an_import_and_the_next_scan_counts_as_a_change(
     assert str(file) in files.scan()
 
 
+@pytest.mark.slow
 @needs_posix("a ctime that tells of a change")
 def test_edit_that_keeps_size_and_time_is_not_hidden_by_cached_bytecode(
     file: Path, monkeypatch: pytest.MonkeyPatch
@@ -64,6 +66,7 @@ def test_edit_that_keeps_size_and_time_is_not_hidden_by_cached_bytecode(
     assert module.a == 2
 
 
+@pytest.mark.slow
 def test_file_that_nothing_has_imported_joins_the_release_once_it_is_accepted(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -168,6 +168,7 @@ async def test_missing_run_is_refused_instead_of_restoring_an_older_state(shippe
         shipped.fetch()
 
 
+@pytest.mark.slow
 async def test_restore_before_a_gap_warns_of_revocations_and_keeps_the_log_time(
     shipped: Shipped, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -180,6 +181,7 @@ async def test_restore_before_a_gap_warns_of_revocations_and_keeps_the_log_time(
     assert entries_of(later)[-1].time_ms >= shipped.history.notes[12].time_ms
 
 
+@pytest.mark.slow
 async def test_several_clusters_need_a_choice(shipped: Shipped) -> None:
     await shipped.fill()
     own = shipped.history.run_header
@@ -228,6 +230,7 @@ async def test_planted_bug_is_caught(
         await test(shipped)
 
 
+@pytest.mark.slow
 async def test_corrupt_object_is_bypassed_if_others_hold_the_point(
     shipped: Shipped, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -241,6 +244,7 @@ async def test_corrupt_object_is_bypassed_if_others_hold_the_point(
         shipped.fetch()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [1, 9], ids=["shorter", "longer"])
 async def test_point_after_a_fork_is_refused(shipped: Shipped, length: int) -> None:
     await shipped.fill()

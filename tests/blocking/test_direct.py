@@ -244,6 +244,7 @@ def is_interrupted_at(step: int, work: Callable[[], object]) -> bool:
     return bool(raised)
 
 
+@pytest.mark.slow
 def test_exception_of_a_signal_handler_reaches_the_caller_from_any_function(
     reader: AnyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

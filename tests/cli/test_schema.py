@@ -344,6 +344,7 @@ async def test_dump_has_one_line_for_each_field(project: Project) -> None:
     assert '  "fax": {"type": ["str"]},\n' in (await project.run("schema dump shop:Shop"))[1]
 
 
+@pytest.mark.slow
 async def test_state_and_log_have_the_names_of_the_code_in_force(project: Project) -> None:
     index = {
         "= {}": '= {}\n    by: Annotated[Table[tuple[str, str], str], IndexOf("orders", "fax")]'

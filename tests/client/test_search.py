@@ -180,6 +180,7 @@ def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger
     assert dialled_at["healthy"] - dialled_at["silent"] == pytest.approx(stagger, abs=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answers", "duration", "redials"),
     [(48, 0.1, 0), (24, 0.1, 24), (0, 0.1, 48), (48, 0.6, 8)],

@@ -244,6 +244,7 @@ async def test_old_term_is_withdrawn_before_the_effects_of_a_new_one(
         assert bool(late) == (planted is not NO_BUG)
 
 
+@pytest.mark.slow
 @with_bugs(
     bug("a closed store testifies", edits(Driver.detach, "self.witness.follow(None)", "pass"))
 )
@@ -296,6 +297,7 @@ async def test_witnessed_query_waits_until_the_leader_has_applied_its_commits(
         assert await query == (2 if planted is NO_BUG else 1)
 
 
+@pytest.mark.slow
 async def test_lying_client_gets_a_stale_answer_only_for_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

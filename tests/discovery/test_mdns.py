@@ -92,6 +92,7 @@ async def test_nodes_and_a_client_find_each_other_without_addresses(name: str) -
         assert not search.hints
 
 
+@pytest.mark.slow
 async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_one(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

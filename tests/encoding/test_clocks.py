@@ -72,6 +72,7 @@ ZONES: Final[st.SearchStrategy[Any]] = st.one_of(
 DATETIMES: Final = st.datetimes(NAIVE.replace(2), NAIVE.replace(9998), timezones=ZONES)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(DATETIMES)
 def test_any_datetime_arrives_unchanged_beside_a_str_with_its_text(value: datetime) -> None:
@@ -215,6 +216,7 @@ SUFFIXES: Final = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.sampled_from([datetime, Aware, Naive, time]),

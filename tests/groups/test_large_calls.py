@@ -309,6 +309,7 @@ RULES: Final[dict[Rule, Change]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("rule", RULES)
 async def test_rule_holds_and_fails_with_planted_bug(
     rule: Rule, node: Member, monkeypatch: pytest.MonkeyPatch

@@ -334,6 +334,7 @@ async def compare_case(name: str) -> None:
     await compare(start + CASES[name][0], 8)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", CASES)
 async def test_rows_that_depend_on_each_other_have_the_same_outcome_packed(name: str) -> None:
     await compare_case(name)

@@ -136,6 +136,7 @@ def test_command_refuses_old_data_unchanged(
     assert files() == before
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_new_backup_is_not_restored_into_old_directory(
     capsys: pytest.CaptureFixture[str],

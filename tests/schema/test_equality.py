@@ -62,6 +62,7 @@ def restart(old: str, new: str, place: Edit) -> None:
     MachineHarness(with_key(old, place)).restart(with_key(new, place))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("edit", EDITS)
 @pytest.mark.parametrize(
     "place", ["dict", *(pytest.param(it, marks=pytest.mark.slow) for it in [*PLACES][1:])]

@@ -41,6 +41,7 @@ def answer(*hosts: str) -> Callable[[HostPort], list[str]]:
     return lambda _: list(hosts)
 
 
+@pytest.mark.slow_variants
 @needs_linux("127.0.0.2")
 async def test_dial_skips_unsuitable_nodes_of_a_name(
     node: Node, monkeypatch: pytest.MonkeyPatch

@@ -69,7 +69,7 @@ async def test_browser_that_is_cut_off_within_a_revision_loses_no_event(kv: KV) 
     assert browser.seen == ["x/a", "x/a", "x/b"]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["compacted", "other cluster", "invalid"])
 async def test_id_that_cannot_be_resumed_gives_a_reset_and_then_new_events(
     kv: KV, cause: str

@@ -85,6 +85,7 @@ def test_key_counts_until_its_slice_has_expired() -> None:
     use(25_001)
 
 
+@pytest.mark.slow
 async def test_repeat_after_a_later_purge_learns_whether_it_was_rejected() -> None:
     convert_and_restore("kiosk")
     async with restored_node(are_timers_due=False) as network:

@@ -88,6 +88,7 @@ async def check_writes(*members: str) -> None:
         assert await shop.query(Shop.count()) == known.sent
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("members", ["sqlite lmdb", "sqlite rocksdb"])
 async def test_any_majority_keeps_acknowledged_writes_and_their_results(members: str) -> None:
     await check_writes(*members.split())
@@ -138,10 +139,12 @@ async def check_settings() -> None:
         await shop.execute(Shop.note_if_open("", NIGHT), idempotency_key="failed")
 
 
+@pytest.mark.slow
 async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key() -> None:
     await check_settings()
 
 
+@pytest.mark.slow
 async def test_empty_member_fetches_the_converted_state() -> None:
     convert_and_restore("lmdb", "rocksdb")
     async with restored_node(are_timers_due=False) as network:
@@ -219,6 +222,7 @@ async def test_plain_machine_without_snapshots_replays_the_same_commands() -> No
         assert ledger.settings.read_lease == 0.25
 
 
+@pytest.mark.slow
 async def test_purged_group_keeps_its_keys_and_only_the_later_results() -> None:
     convert_and_restore("purged")
     async with restored_node() as network:
@@ -323,7 +327,7 @@ BUGS: Final[list[tuple[Bug, Callable[[], Awaitable[None]]]]] = [
 ]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("planted", "check"), BUGS, ids=[each.name for each, _ in BUGS])
 async def test_planted_bug_loses_something(
     planted: Bug, check: Callable[[], Awaitable[None]], monkeypatch: pytest.MonkeyPatch

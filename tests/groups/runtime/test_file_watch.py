@@ -290,6 +290,7 @@ def test_rocksdb_lists_lost_directory_without_a_file_descriptor(tmp_path: Path) 
         assert store.shared.lost_files
 
 
+@pytest.mark.slow
 async def test_rocksdb_store_older_than_its_files_is_reported_until_they_are_removed(
     tmp_path: Path,
 ) -> None:

@@ -177,6 +177,7 @@ async def test_write_passes_the_slow_queries_of_a_plain_state_machine() -> None:
         await abandon(values)
 
 
+@pytest.mark.slow
 async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop() -> None:
     async with trio() as group, AsyncExitStack() as stack:
         others: list[Group[Any, Any, Any]] = []
@@ -193,6 +194,7 @@ async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop() -> No
         await abandon(reports)
 
 
+@pytest.mark.slow
 async def test_callers_take_turns_and_fast_methods_pass_all_slow_ones() -> None:
     async with trio() as group:
         callers: dict[str, Any] = {
@@ -208,6 +210,7 @@ async def test_callers_take_turns_and_fast_methods_pass_all_slow_ones() -> None:
         await abandon(reports)
 
 
+@pytest.mark.slow
 async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones() -> None:
     async with trio() as group:
         waits, acknowledged = list[int](), 0
@@ -231,6 +234,7 @@ async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones
         assert max(waits) <= 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "ending"),
     [
@@ -263,6 +267,7 @@ async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, endi
             assert not reader._dispatcher().is_waiting()
 
 
+@pytest.mark.slow
 async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored() -> None:
     async with trio() as group:
         follower = group.groups[1]
@@ -317,6 +322,7 @@ async def test_slow_commands_keep_their_place_before_a_fed_one() -> None:
         assert outcomes[-1] < await fed
 
 
+@pytest.mark.slow
 async def test_first_feed_that_crosses_a_deferral_fails_no_command() -> None:
     async with trio() as group:
         leader, other = group.groups[:2]
@@ -337,6 +343,7 @@ async def test_first_feed_that_crosses_a_deferral_fails_no_command() -> None:
         assert await other.query(Meter.value()) == 10 + len(fed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_batch", [False, True])
 @pytest.mark.parametrize("kind", ["client", "follower"])
 async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
@@ -367,6 +374,7 @@ async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
         assert not any(it._running.port.activity.counters.proposals_rejected for it in group.groups)
 
 
+@pytest.mark.slow
 async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs() -> None:
     impatient: list[Client[Any, Any, Any]] = []
 

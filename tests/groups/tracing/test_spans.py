@@ -263,6 +263,7 @@ def test_span_drops_invalid_tracestate_silently(caplog: pytest.LogCaptureFixture
     assert not caplog.records
 
 
+@pytest.mark.slow
 def test_process_without_the_api_passes_context_on() -> None:
     code = f"""
 import sys, mosaik.groups.group, mosaik._util.spans as spans

@@ -332,6 +332,7 @@ async def test_new_attribute_that_a_migration_only_reads_can_be_removed(nodes: N
     assert await read(node, "self.limit") == "10"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_used", [False, True])
 async def test_migration_runs_with_the_defaults_that_come_into_force(
     nodes: Nodes, is_used: bool

@@ -220,6 +220,7 @@ def test_client_queries_older_and_newer_members() -> None:
         assert old.run(lambda client: client.query(OLD.Shop.speed())) == Unknown("", "fast")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", [("size: int", "size: str"), ("size: int = 1", "who: str")])
 def test_client_and_member_with_incompatible_commands_refuse_each_other(
     edit: tuple[str, str],
@@ -285,6 +286,7 @@ def test_default_of_an_abandoned_argument_binds_no_later_one(is_rolled_back: boo
     assert harness.query(other.Shop.everything()) == ["timer!"]
 
 
+@pytest.mark.slow
 def test_retry_matches_its_key_at_a_leader_that_lacks_the_command() -> None:
     with rollout() as group:
         group.deploy(NEW, *group.nodes)

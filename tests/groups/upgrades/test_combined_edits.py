@@ -98,6 +98,7 @@ def test_query_of_an_empty_container_whose_type_has_changed_is_not_reported() ->
     assert read(harness, "self.it") == "deque([])"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [(), (MODEL,)], ids=["attribute", "extra"])
 def test_undeclared_value_that_equals_a_pending_default_is_kept(form: tuple[Edit, ...]) -> None:
     harness = started("it = self.orders['a'] = Order(cents=1); it.count = 0", *form)
@@ -181,6 +182,7 @@ MARKS = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("mark", MARKS)
 @pytest.mark.parametrize("marked", [0, 1])
 @pytest.mark.timeout(60)
@@ -196,6 +198,7 @@ async def test_group_starts_from_code_with_and_without_a_mark(
         await run_on(node, "self.orders['a'] = Order(1)")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newer", [0, 1])
 @pytest.mark.timeout(60)
 async def test_first_migration_stores_no_attribute_that_a_member_lacks(

@@ -104,6 +104,7 @@ def test_former_name_of_an_enum_member_is_refused_for_another_value() -> None:
     assert harness.machine.it[0].value == "very big"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("default", ["None", "'ab'", "[1, 1]"])
 @pytest.mark.parametrize(("of", "value"), [("set[int]", "{1}"), ("Table[int, int]", "{1: 2}")])
 def test_attribute_that_was_any_narrows_only_once_its_default_is_replaced(

@@ -22,6 +22,7 @@ def index(marks: str = MARK) -> Edit:
 INDEXED = release(index())
 
 
+@pytest.mark.slow
 async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(nodes: Nodes) -> None:
     (node,) = await nodes.form(OLD())
     await run(node, TWINS)

@@ -52,6 +52,7 @@ def secrets_in(harness: Harness) -> int:
     return b"".join(harness.machine.snapshot()).count(b"secret")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", [ORDERED, (*ORDERED, MODEL)])
 def test_retired_values_are_hidden_at_once_and_deleted_in_slices(kind: tuple[Edit, ...]) -> None:
     harness = filled(FAX, *kind)
@@ -159,6 +160,7 @@ def test_index_stays_as_it_is_if_it_cannot_become_unique() -> None:
     assert read(harness, "len(self.by)") == str(ROWS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("removal", [(), (UNIQUE, ("'cents'", "'tax'"))])
 def test_unfinished_index_leaves_nothing_if_it_is_removed_or_changed(removal: Any) -> None:
     fields = FAX, field("tax: int | None = None")
@@ -169,6 +171,7 @@ def test_unfinished_index_leaves_nothing_if_it_is_removed_or_changed(removal: An
     assert "by" not in harness.machine._mosaik_runner.rows.heads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reading", ["pass", "assert self.by[599] == '599'"])
 def test_migration_maintains_an_unfinished_index_or_completes_it_to_read_it(reading: str) -> None:
     harness = filled(FAX)
@@ -236,6 +239,7 @@ async def test_commands_go_on_while_the_leader_checks_the_rows(
     assert not (await node.group.inspect()).pending_changes
 
 
+@pytest.mark.slow
 async def test_error_in_the_check_fails_the_upgrade_and_not_the_leader(nodes: Nodes) -> None:
     tag = "class Plan", "@dataclass(frozen=True)\nclass Tag:\n    size: int\n\nclass Plan"
     tags = FAX, tag, field("tags: dict[Tag, int] | None = None")

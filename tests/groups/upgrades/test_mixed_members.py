@@ -179,6 +179,7 @@ async def test_leader_that_stops_hands_over_to_the_best_code(nodes: Nodes) -> No
     assert (old.group.is_leader, term(old)) == (True, before + 1)
 
 
+@pytest.mark.slow
 async def test_member_that_has_not_announced_its_fit_is_not_given_the_lead(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -42,6 +42,7 @@ def deploy(harness: Harness, *changes: Edit, rollout: bool = False) -> None:
 READS = ["self.it['a']", "[*self.it.values()]", "dict(self.it)", "self.it.copy()"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("expression", READS)
 def test_narrower_code_fails_only_the_calls_that_meet_a_wide_value(expression: str) -> None:
     harness = started("self.it.update(a=None, b=1)", attribute("it: dict[str, int | None] = {}"))

@@ -65,7 +65,7 @@ MARKED = (
 OLD, NEW, UNMARKED = release(SOURCE), release(SOURCE, *MARKED), release(SOURCE, *CLASSES)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("new", [NEW, UNMARKED], ids=["marked", "unmarked classes"])
 def test_rename_keeps_results_keys_and_timers_through_a_rollout_and_back(new: Any) -> None:
     with rollout(OLD) as group:

@@ -97,6 +97,7 @@ def pairs(classes: dict[str, Any]) -> list[tuple[Any, Any]]:
     ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("age", [30, (3, [0])], ids=["flat", "nested"])
 def test_row_of_any_kind_is_read_as_a_new_instance_of_any_other(age: Any) -> None:
     for old, new in pairs(ALL):
@@ -276,6 +277,7 @@ def _users(cls: Any) -> Any:
     return Users
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_harness_sees_no_change_when_a_query_reads_another_kind(kind: str) -> None:
     cls = ALL[f"mutable {kind}"]

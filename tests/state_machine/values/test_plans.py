@@ -177,6 +177,7 @@ def test_plans_agree_on_random_values_that_are_modified_in_place(seeds: int) -> 
             generative._modify(random, target, value[0] if is_shared else generative._value(random))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "omitted", [{}, {"note": ANY_VALUE}, {"note": ""}], ids=["all", "retired", "pending"]
 )

@@ -79,6 +79,7 @@ def test_sqlite_keeps_a_copy_if_nothing_proves_the_wal_stale(node: Path) -> None
     assert [each.read_bytes() for each in early.glob("*.rescued/*")] == [complete]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_large", [False, True])
 @pytest.mark.parametrize("has_tables", [False, True])
 def test_sqlite_refuses_wal_of_a_later_database(

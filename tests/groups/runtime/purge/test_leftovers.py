@@ -97,7 +97,7 @@ async def test_many_leftovers_become_a_count(nodes: Nodes) -> None:
     assert "4 more like these" in obstacles[-1]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["lmdb", "sqlite"], ids=["own store", "shared store"])
 async def test_files_of_another_running_group_are_no_leftovers(nodes: Nodes, storage: str) -> None:
     pytest.importorskip("lmdb")
@@ -120,6 +120,7 @@ async def test_store_of_a_group_that_does_not_run_is_named_without_advice_to_del
     assert all(f"is in the store of group {other.id.short}; run that" in it for it in obstacles)
 
 
+@pytest.mark.slow
 async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

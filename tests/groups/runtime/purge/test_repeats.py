@@ -157,6 +157,7 @@ async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
         assert not any(MARK.encode() in each.payload for each in entries)
 
 
+@pytest.mark.slow_variants
 @both_kinds
 @pytest.mark.parametrize("name", [MARK, REFUSED])
 def test_resend_in_a_session_after_a_purge_logs_no_argument(kind: Any, name: str) -> None:
@@ -208,6 +209,7 @@ def _repeat_at_a_lagging_leader(kind: Any, *, is_new: bool) -> int:
         return count_marked(cluster)
 
 
+@pytest.mark.slow_variants
 @both_kinds
 @pytest.mark.parametrize("is_new", [False, True])
 def test_leader_that_has_not_applied_the_purge_logs_no_argument(kind: Any, is_new: bool) -> None:

@@ -152,7 +152,7 @@ async def purge_as_operator(nodes: Nodes, group: Any) -> bool:
         return (await operator.purge()).is_complete
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("purge", "has_bug"),
     [(purge_in_task, False), (purge_as_operator, False), (purge_in_task, True)],
@@ -168,6 +168,7 @@ async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
     assert has_bug or not holders(nodes.directory)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("progress", "looks"),
     [([5, 9, 20, 0, 7], 4), ([5] * 100, 12)],
@@ -186,6 +187,7 @@ async def test_wait_for_sweeps_is_bounded(
     assert 1 < len(progress) - len(left) <= looks
 
 
+@pytest.mark.slow
 async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(nodes: Nodes) -> None:
     group = await nodes.start("sqlite", machine=Accounts)
     await group.execute(Accounts.welcome(MARK))

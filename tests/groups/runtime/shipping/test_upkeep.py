@@ -123,6 +123,7 @@ class WithoutSnapshots(Counter):
         return super().apply(command, context)
 
 
+@pytest.mark.slow
 async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
     members: Members,
 ) -> None:

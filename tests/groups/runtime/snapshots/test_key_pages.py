@@ -210,6 +210,7 @@ async def test_group_with_few_keys_has_no_file_and_no_checkpoint(node: Node) -> 
     assert (await node.group.inspect()).page_file_bytes is None
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("node", WITH_SNAPSHOTS, indirect=True)
 async def test_restart_resumes_keys_from_a_checkpoint(node: Node) -> None:
     await node.start()
@@ -302,6 +303,7 @@ async def test_durable_machine_replays_a_key_that_follows_its_checkpoint(node: N
     await node.repeat("pages_resumed")
 
 
+@pytest.mark.slow
 async def test_changed_place_of_rows_replaces_the_checkpoint(node: Node) -> None:
     for kind in ("Machine", "Machine with rows", "Machine"):
         node.kind = kind
@@ -311,6 +313,7 @@ async def test_changed_place_of_rows_replaces_the_checkpoint(node: Node) -> None
         await node.checkpoint()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", KINDS, indirect=True)
 async def test_unreadable_page_is_rebuilt_and_makes_no_key_new(node: Node) -> None:
     await node.start()

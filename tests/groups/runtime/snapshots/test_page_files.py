@@ -162,6 +162,7 @@ async def test_checkpoint_outlives_a_power_loss(node: Node) -> None:
     await node.compare("pages_resumed")
 
 
+@pytest.mark.slow
 async def test_command_that_swallows_a_bad_page_runs_again(node: Node) -> None:
     await node.group.snapshot()
     await node.write(2)
@@ -196,6 +197,7 @@ async def test_query_that_swallows_a_bad_page_is_refused(node: Node) -> None:
     await node.compare("pages_corrupt")
 
 
+@pytest.mark.slow
 async def test_weak_query_sees_no_earlier_state_during_a_rebuild(node: Node) -> None:
     flip_bits(node.directory)
     with suppress(QueryOffline):
@@ -258,6 +260,7 @@ async def test_planted_bug_is_found(
         await check(node)
 
 
+@pytest.mark.slow
 async def test_restart_after_a_snapshot_reads_only_the_pages_of_a_dict(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -281,6 +284,7 @@ async def test_backfill_events_and_keys_continue_from_a_checkpoint(node: Node) -
     await node.compare("pages_resumed")
 
 
+@pytest.mark.slow
 async def test_new_encryption_key_replaces_the_file(node: Node) -> None:
     await node.stop()
     shutil.rmtree(node.directory)

@@ -35,6 +35,7 @@ def _seeds(*default: int) -> Sequence[int]:
     return range(*map(int, chosen.split(":"))) if chosen else default
 
 
+@pytest.mark.slow
 def test_short_chain_keeps_its_values_in_a_group() -> None:
     assert run_chain(0, 1)["call to mixed members"]
 
@@ -55,6 +56,7 @@ def test_chain_keeps_its_values_in_a_harness(seed: int) -> None:
     print(run_harness_chain(seed, 6))
 
 
+@pytest.mark.slow
 def test_every_kind_of_edit_is_drawn() -> None:
     editor, drawn = Editor(Random(0)), set[str]()
     for _ in range(60):

@@ -84,6 +84,7 @@ def test_value_that_neither_type_allows_is_no_obstacle_and_hides_none() -> None:
     assert misfit(list[int | None], list[int], ["a", None, "b"]) == "None in x[item]"
 
 
+@pytest.mark.slow
 def test_long_cycle_is_searched_to_its_end() -> None:
     last: Link[Any] = Link(1)
     first = last

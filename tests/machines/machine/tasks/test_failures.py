@@ -298,6 +298,7 @@ def ordered(result: object) -> MachineHarness[Any]:
     return bank
 
 
+@pytest.mark.slow
 def test_failed_command_is_retried_without_its_function_or_on_failure() -> None:
     bank = ordered(Bank.settle("paid"))
     for fault in TimeLimitExceeded("slow"), KeyError("bug"):

@@ -243,7 +243,7 @@ async def purges_after_restart(
     return len(purges)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("body", "count"), [(purge, 1), (delete_and_purge, 2)])
 async def test_rerun_joins_its_purge_unless_it_has_changed_data(
     body: Any, count: int, nodes: Nodes, purges: set[int], monkeypatch: pytest.MonkeyPatch

@@ -102,7 +102,7 @@ def test_store_behind_a_splitter_has_the_log_and_settings_of_the_primary(
         assert Capability.KILL_SAFE in store.describe().capabilities
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("copied", ["true", "false"], ids=["older log", "tables being created"])
 def test_open_is_refused_and_keeps_the_log_if_no_read_reaches_the_primary(
     fresh: ServerUnderTest, splitter: Splitter, copied: str
@@ -140,7 +140,7 @@ def test_every_read_of_an_open_store_is_current_or_fails(
                 read(engine)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_check_notices_a_takeover_that_the_copy_lacks(
     fresh: ServerUnderTest, splitter: Splitter
 ) -> None:
@@ -152,7 +152,7 @@ def test_check_notices_a_takeover_that_the_copy_lacks(
             as_engine_store(store).check()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_open_refuses_a_newer_schema_that_the_copy_lacks(
     fresh: ServerUnderTest, splitter: Splitter
 ) -> None:

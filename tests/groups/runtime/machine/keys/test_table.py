@@ -209,6 +209,7 @@ def run_model(directory: Path, patch: pytest.MonkeyPatch, seeds: range = range(3
     return seen
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(0, 4, 2))
 def test_replicas_and_tip_decide_like_the_model(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -420,6 +421,7 @@ BUGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bug"), BUGS.values(), ids=BUGS)
 def test_planted_bug_is_caught(
     tmp_path: Path,
