@@ -80,8 +80,11 @@ def parts_leading_to(root: inspect.Type, wanted: Callable[[inspect.Type], bool])
     """Return the `id` of each part of a type that is wanted, or contains a part that is."""
     parts = list(walk(root))
     found = latest = {id(part) for part in parts if wanted(part)}
+    if not found:
+        return found
+    edges = [(id(part), id(child)) for part in parts for child in children_of(part)]
     while latest:
-        latest = {id(it) for it in parts if not latest.isdisjoint(map(id, children_of(it)))} - found
+        latest = {parent for parent, child in edges if child in latest} - found
         found = found | latest
     return found
 
