@@ -29,7 +29,7 @@ from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 SLOW_RULES: Final = frozenset(
     {"BATCH-05", "LOG-05", "MODEL-01", "MODEL-02"}
     | {"KILL-01", "KILL-03", "POWER-04", "POWER-05", "CREATE-01"}
-    | {"ERR-01", "ERR-02", "ERR-03", "ERR-04", "ERR-09", "ERR-10", "ERR-11", "ERR-12"}
+    | {"ERR-01", "ERR-02", "ERR-03", "ERR-04", "ERR-06", "ERR-09", "ERR-10", "ERR-11", "ERR-12"}
     | {"CORR-01", "CORR-02", "CORR-05", "CORR-06"}
     | {"SPACE-01", "SPACE-02", "SPACE-04"}
 )

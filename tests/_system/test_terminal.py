@@ -9,6 +9,7 @@ from mosaik._system import terminal
 from mosaik._system.inheritance import Start
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("events", "expected"),
     [

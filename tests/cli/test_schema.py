@@ -391,6 +391,7 @@ async def test_check_says_that_a_member_is_too_old_for_it(
     assert (await project.check("--timeout 0.05"))[0] == 3
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("before", "after", "problem"),
     [

@@ -21,6 +21,7 @@ RECORDED: Final = {
 TOLERANCE: Final = 0.05
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_calls_per_operation_stay_near_recorded_counts() -> None:
     output = subprocess.check_output(

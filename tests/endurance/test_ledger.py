@@ -16,6 +16,7 @@ from tests.endurance.workload import Workload
 from tests.groups.runtime.purge.people import MARK
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["lost write", "repeated visit", "missed visit"])
 def test_row_model_accepts_a_backfill_across_renames_and_refuses_a_fault(
     monkeypatch: pytest.MonkeyPatch, fault: str

@@ -22,6 +22,7 @@ def codes(member: Member) -> list[str]:
     return [each.code for each in problems if each.code.startswith(("certificate", "credential"))]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["garbage", "missing", "expired"])
 async def test_port_serves_renewed_certificate_and_keeps_it_over_bad_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str

@@ -146,6 +146,7 @@ async def test_connection_beyond_the_limit_is_closed(
     await client.call("Status")
 
 
+@pytest.mark.slow
 async def test_silent_connection_makes_room_for_a_client(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:

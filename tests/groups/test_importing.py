@@ -74,6 +74,7 @@ async def test_import_with_on_rejected_continues(handle: Any) -> None:
     assert (applied, [*rejected], sum(steps)) == (19, [5], 20)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("last", "rejected", "skip"),
     [(3, 0, 3), (15, 0, 15), (15, 12, 11)],

@@ -275,7 +275,7 @@ async def compare(rows: list[Any], round_rows: int) -> None:
     assert pack_count > none == 0
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 async def test_generated_rows_have_the_same_outcome_packed_and_one_by_one(seed: int) -> None:
     random = Random(seed)

@@ -201,6 +201,7 @@ def leave_metadata(site: Path, name: str, *, is_complete: bool = True) -> None:
     )
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", ["~osaik_raft", "mosaik_raft"])
 @pytest.mark.parametrize("is_complete", [True, False])
 def test_metadata_of_another_release_leaves_built_in_backends_working(

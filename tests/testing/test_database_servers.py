@@ -43,7 +43,7 @@ def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Non
         request.getfixturevalue("fake_docker")
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_killed_server_returns_at_its_address_after_crash_recovery(kind: None) -> None:
     with postgres_server() as server:
         assert isinstance(server, ContainerServer) is ("MOSAIK_TEST_SERVERS" not in os.environ)

@@ -147,6 +147,7 @@ async def abandon(calls: Sequence[asyncio.Future[Any]]) -> None:
     await asyncio.gather(*calls, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer_kind", ["client", "leader", "follower"])
 @pytest.mark.parametrize("reader_kind", ["client", "leader", "follower"])
 @pytest.mark.parametrize("way", ["strong", "weak", "leased"])

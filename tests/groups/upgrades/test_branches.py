@@ -26,7 +26,7 @@ async def deploy_branches(nodes: Nodes, part: str, rival: str) -> None:
     await lead(second, nodes)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "rival"),
     [("field", "it: str = 'x'"), ("field", "it: str = None"), ("attribute", "it: str = 'x'")],

@@ -164,6 +164,7 @@ def test_comparison_lists_an_edited_default_with_both_values() -> None:
     )
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("scenario", "bug"),
     [

@@ -102,6 +102,7 @@ def find(client: ClientProcess, code: Any, text: str) -> Any:
     return client.run(lambda it: it.query(code.Shop.find(code.make(text))))
 
 
+@pytest.mark.slow
 def test_argument_that_is_added_with_a_tag_keeps_the_earlier_keys() -> None:
     added = ("StoredAs('who')])", "StoredAs('who')], to: Address = Address('Rome'))")
     new = release(SOURCE, *MARKED, added)

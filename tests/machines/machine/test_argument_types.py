@@ -77,6 +77,7 @@ def reordered() -> OrderedDict[str, float]:
     return value
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("of", "value"),
     [
@@ -149,6 +150,7 @@ def test_empty_deque_with_a_maxlen_is_not_taken_for_the_default() -> None:
     assert MachineHarness(Feed).execute(Feed.limit(deque(maxlen=3))) == 3
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("of", "valid", "invalid"),
     [

@@ -118,6 +118,7 @@ MACHINES: dict[str, tuple[Create, Any]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", MACHINES)
 @pytest.mark.parametrize("seeds", [1, pytest.param(20, marks=pytest.mark.slow)])
 async def test_admitted_payload_is_applied_or_rejected_and_state_stays_restorable(

@@ -38,6 +38,7 @@ KEYS: Final[dict[str, list[Any]]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", KEYS)
 def test_range_selects_what_comparisons_select(kind: str) -> None:
     keys = sorted(KEYS[kind])

@@ -249,7 +249,7 @@ def test_mutant_also_fails_further_rules(mutant: str, id_: str, message: str) ->
     assert is_caught(result, message), result.detail
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("id_", sorted({id_ for id_, _ in CAUGHT_BY.values()}))
 def test_correct_backend_passes_rule(id_: str) -> None:
     skip_without_strace(id_)

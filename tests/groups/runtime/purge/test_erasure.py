@@ -194,7 +194,7 @@ SCENES: list[Arrange] = [
 ]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("arrange", SCENES[:4])
 async def test_report_is_complete_only_after_the_remedies(nodes: Nodes, arrange: Arrange) -> None:
     await arrange(scene := Scene(nodes, InPython(nodes)))

@@ -197,6 +197,7 @@ async def test_download_from_silent_peer_gives_up(monkeypatch: pytest.MonkeyPatc
     assert isinstance(peer.sent[-1], SnapshotEnd)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("rate", "round_trip"), [(250e3, 0.01), (2e6, 0.001), (1e9, 0.2), (250e3, 0.2), (5e6, 0.2)]
 )

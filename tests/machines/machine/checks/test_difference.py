@@ -69,6 +69,7 @@ CASES: list[tuple[Any, Any, Any, Any, str]] = [
 ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("wide", "narrow", "fitting", "value", "text"), CASES)
 def test_value_is_found_only_if_the_narrow_type_lacks_it(
     wide: Any, narrow: Any, fitting: Any, value: Any, text: str

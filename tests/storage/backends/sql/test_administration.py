@@ -145,6 +145,7 @@ def engine_of(server: ServerUnderTest, **arguments: str) -> sa.Engine:
     return sa.create_engine(url, poolclass=sa.NullPool, isolation_level="AUTOCOMMIT")
 
 
+@pytest.mark.slow_variants
 def test_autogenerate_drops_the_tables_only_without_the_filter(
     fresh: ServerUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
