@@ -46,6 +46,8 @@ LIMITS: Final = {
     "tests/groups/upgrades/": inf,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
+    # The number of calls that a write and a read take.
+    "tests/cost/test_calls.py::test_calls_per_operation_stay_near_recorded_counts": inf,
     # Some seeds of each simulator.
     "tests/simulation/core/test_simulation.py::test_correct_core_passes_random_scenarios[0]": inf,
     "tests/simulation/selftest/test_coordination.py::test_correct_code_passes": inf,
