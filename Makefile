@@ -137,7 +137,7 @@ simulate: $(DEV_STAMP)
 cards: $(DEV_STAMP)
 	@$(BIN)/python -m tests.cards $(ARGS)
 
-# It needs PostgreSQL, MariaDB and MySQL, as the tests find them.
+# For a release, it needs PostgreSQL, MariaDB and MySQL, as the tests find them.
 golden: $(DEV_STAMP)
 	@$(BIN)/python -m tests.golden.record
 

@@ -1,4 +1,4 @@
-# Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.13.0 .
+# Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.14.0.dev0 .
 FROM python:3.13-slim AS build
 
 # Add the extra of your storage backend, unless it is SQLite.

@@ -74,7 +74,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: mosaik}
       containers:
         - name: node
-          image: mosaik:0.13.0  # Built from deploy/docker/Dockerfile, which sets the paths and ports.
+          image: mosaik:0.14.0.dev0  # Built from deploy/docker/Dockerfile, which sets the paths and ports.
           args: [node]
           env:
             - {name: MOSAIK_NETWORK__NAME, value: mosaik}

@@ -1,7 +1,7 @@
 """The formats and interfaces of a release, as files that later versions must still read and write.
 
-``make golden`` records them all. Until a release is out, that replaces its stores and its archive.
-Afterwards they are fixed: see CONTRIBUTING.md.
+``make golden`` records the listings. It records stores and an archive only once the version is that of a
+release, and after the release those are fixed: see CONTRIBUTING.md.
 """
 
 import tarfile
@@ -10,11 +10,13 @@ from typing import Final
 
 from mosaik import __version__
 
-__all__ = ["RECORDED", "RELEASE", "unpack"]
+__all__ = ["IS_DEVELOPMENT", "RECORDED", "RELEASE", "unpack"]
 
 RECORDED: Final = Path(__file__).with_name("recorded")
-#: The name of this feature release's stores and archive, so that recording keeps those of earlier ones.
-RELEASE: Final = "release-" + ".".join(__version__.split(".")[:2])
+IS_DEVELOPMENT: Final = ".dev" in __version__
+_MAJOR, _MINOR = map(int, __version__.split(".")[:2])
+#: The name of the newest stores and archive. During development, they are those of the previous release.
+RELEASE: Final = f"release-{_MAJOR}.{_MINOR - 1 if IS_DEVELOPMENT else _MINOR}"
 
 
 def unpack(name: str) -> None:

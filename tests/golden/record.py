@@ -20,7 +20,7 @@ from typing import Final
 import time_machine
 
 from mosaik.cli import main as mosaik
-from tests.golden import RECORDED, RELEASE
+from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.background import record_background
 from tests.golden.fields import list_fields
 from tests.golden.frames import list_frames
@@ -72,6 +72,8 @@ def main() -> None:
     RECORDED.mkdir(exist_ok=True)
     for name, lines in LISTINGS.items():
         (RECORDED / name).write_text("".join(f"{line}\n" for line in lines()))
+    if IS_DEVELOPMENT:
+        return
     _record_nodes(RECORDED / f"{RELEASE}.tar.xz")
     # A store records its path, which must not be that of this clone.
     with TemporaryDirectory() as directory:
