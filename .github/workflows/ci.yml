@@ -36,6 +36,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0  # the rolling upgrade installs the previous release
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

@@ -4,23 +4,23 @@ A release is a directory that holds the package. A process imports mosaik from t
 started, and finds that release's entry points there if it has its own.
 """
 
-import json
+import os
 import shutil
 import subprocess
-import sys
-import tarfile
 import tomllib
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from bench.commits import install, wrapper_of
+import pytest
+
+from bench.commits import install
 from bench.report import ROOT
 from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 
-#: The commit of the previous release, which the clone must have. While there is none that runs beside
-#: this code, the upgrade goes from this code to a copy that speaks one more protocol version.
-PREVIOUS: str | None = None
-_VERSIONS = "mosaik.groups.bonds.versions"
+#: The commit of the previous release, 0.13.0, which the clone must have.
+PREVIOUS: Final = "3ef6f40c1fe322a28f8fe121a067c33bf17eead6"
+#: The versions of the bond protocol that it speaks.
+_PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=8)
 
 
 class Release(NamedTuple):
@@ -40,42 +40,54 @@ class Release(NamedTuple):
 class Releases(NamedTuple):
     old: Release
     new: Release
-    #: A release after both, which has dropped every protocol version of `old`.
+    #: A copy of `new` that speaks one more protocol version.
+    next: Release
+    #: A copy that has dropped every protocol version of `old` and `new`.
     later: Release
+
+
+def git(*arguments: str) -> str:
+    """Return the output of a command of git in this clone, which another user may own."""
+    command = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT), *arguments]
+    return subprocess.check_output(command, encoding="utf-8")
+
+
+def require_previous() -> None:
+    """Skip the test without the previous release, or fail it if ``MOSAIK_REQUIRE`` lists ``git-history``."""
+    try:
+        git("cat-file", "-e", PREVIOUS)
+    except (OSError, subprocess.CalledProcessError):
+        reason = (
+            f"this needs git and the commit {PREVIOUS:.8}; run `git fetch --unshallow` in a clone"
+        )
+        assert "git-history" not in os.environ.get("MOSAIK_REQUIRE", "").split(","), reason
+        pytest.skip(reason)
 
 
 def prepare_releases(directory: Path) -> Releases:
     """Put the releases other than the working tree below a directory."""
-    current = Release(ROOT, _backends_of((ROOT / "pyproject.toml").read_bytes()), SUPPORTED)
+    source = install(directory, PREVIOUS)
+    old = Release(
+        source, _backends_of(git("show", f"{PREVIOUS}:pyproject.toml")), _PREVIOUS_PROTOCOLS
+    )
+    new = Release(ROOT, _backends_of((ROOT / "pyproject.toml").read_text()), SUPPORTED)
     newest = SUPPORTED.highest
-    if PREVIOUS is None:
-        old = current
-        new = _copy(current, directory / "next", VersionRange(newest, newest + 1))
-    else:
-        old = _install(directory, PREVIOUS)
-        new = current
-    protocols = VersionRange(old.protocols.highest + 1, old.protocols.highest + 2)
-    return Releases(old, new, _copy(new, directory / "later", protocols))
+    return Releases(
+        old,
+        new,
+        _copy(new, directory / "next", VersionRange(newest, newest + 1)),
+        _copy(new, directory / "later", VersionRange(newest + 1, newest + 2)),
+    )
 
 
 def _copy(release: Release, source: Path, protocols: VersionRange) -> Release:
     """Return a release that differs only in its protocol versions."""
     shutil.copytree(release.source / "mosaik", source / "mosaik")
-    with (source / f"{_VERSIONS.replace('.', '/')}.py").open("a") as module:
+    with (source / f"{VersionRange.__module__.replace('.', '/')}.py").open("a") as module:
         module.write(f"SUPPORTED = {protocols!r}\n")
     return Release(source, release.backends, protocols)
 
 
-def _install(directory: Path, commit: str) -> Release:
-    source = install(directory, commit)
-    script = f"from {_VERSIONS} import SUPPORTED; print([*SUPPORTED])"
-    printed = subprocess.check_output([*wrapper_of(source), sys.executable, "-c", script])
-    with tarfile.open(directory / "source.tar") as archive:
-        pyproject = archive.extractfile("mosaik/pyproject.toml")
-        assert pyproject is not None
-        return Release(source, _backends_of(pyproject.read()), VersionRange(*json.loads(printed)))
-
-
-def _backends_of(pyproject: bytes) -> dict[str, str]:
-    project = tomllib.loads(pyproject.decode())["project"]
+def _backends_of(pyproject: str) -> dict[str, str]:
+    project = tomllib.loads(pyproject)["project"]
     return dict(project["entry-points"]["mosaik.storage"])

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.golden.previous_release.deployment import Deployment
-from tests.golden.previous_release.releases import prepare_releases
+from tests.golden.previous_release.releases import prepare_releases, require_previous
 from tests.golden.previous_release.upgrade import upgrade
 from tests.platforms import needs_posix
 
@@ -15,4 +15,5 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]
 async def test_rolling_upgrade_under_load_keeps_everything_that_was_acknowledged(
     tmp_path: Path,
 ) -> None:
+    require_previous()
     await upgrade(Deployment(tmp_path, "sqlite"), prepare_releases(tmp_path))

@@ -22,7 +22,7 @@ from tests.storage.stores import encrypted_stores
 
 async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
     """Replace each member, check everything after each step, and return the counters."""
-    old, new, later = releases
+    old, new = releases.old, releases.new
     first, second, third = deployment.cluster
     clients = {"old-client": old, "new-client": new}
     async with deployment.running(members=old, clients=clients):
@@ -49,12 +49,14 @@ async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
         await deployment.wait_for_protocol(new.protocols.highest)
         await deployment.serve(leader=second)
 
-        # With the new version recorded, a release may drop the old one. Then it is too late to go back.
-        if new.protocols.highest_common(later.protocols) is not None:
-            await deployment.replace(first, later)
-            await deployment.replace(second, later)
-            await deployment.fail_to_replace(third, old)
-            await deployment.serve(leader=third)
+        # Once a newer version is recorded, a release may drop the old one. Then it is too late to go back.
+        for node in deployment.cluster:
+            await deployment.replace(node, releases.next)
+        await deployment.wait_for_protocol(releases.next.protocols.highest)
+        await deployment.replace(first, releases.later)
+        await deployment.replace(second, releases.later)
+        await deployment.fail_to_replace(third, old)
+        await deployment.serve(leader=third)
         await assert_replicas_agree(deployment.cluster)
 
         receipts, _ = await first.query(Ledger.contents())
