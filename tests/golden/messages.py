@@ -31,6 +31,7 @@ from mosaik.schema.calls import pack
 from mosaik.state_machine.values import classes
 from mosaik.storage.store.format.metadata import MetadataCodec
 from tests.fuzz.examples import encodings
+from tests.golden.labels import LABELS
 
 __all__ = ["codecs", "library_modules", "list_samples", "show"]
 
@@ -63,7 +64,10 @@ def codecs() -> dict[str, Codec[Any]]:
             codec = getattr(value, "_codec", None) if _is_record_codec(value) else value
             is_defined_here = f"\n{name}:" in source or f"\n{name} =" in source
             if isinstance(codec, Codec) and is_defined_here:
-                found[f"{module.__name__.removeprefix('mosaik.')}.{name}"] = codec
+                path = f"{module.__name__}.{name}"
+                assert path in LABELS, f"give {path} a label in tests/golden/labels.py"
+                assert LABELS[path] not in found, f"the label of {path} is taken"
+                found[LABELS[path]] = codec
     for machine in _MACHINES:
         for part in ("command", "query"):
             found[f"{type(machine).__name__}.{part}"] = Codec(getattr(machine, f"{part}_type"))
