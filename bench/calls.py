@@ -15,7 +15,7 @@ import msgspec
 from pydantic import BaseModel, Field, create_model, field_validator
 
 from mosaik import Machine, command
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.replica.requests.command_codec import CommandCodec
 
 __all__ = ["run"]
 

@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from mosaik.discovery.node_tickets import NodeTickets
     from mosaik.etcd.server import EtcdServer
     from mosaik.groups import Group, Groups
-    from mosaik.groups.key_uses import KeyUses
-    from mosaik.groups.status.roster import Roster
-    from mosaik.groups.witness import WitnessFiles
     from mosaik.monitoring import Monitor
     from mosaik.monitoring.app import MonitoringApp
+    from mosaik.replica.identity.key_uses import KeyUses
+    from mosaik.replica.witness import WitnessFiles
+    from mosaik.services.status.roster import Roster
     from mosaik.state_machine.protocol.state_machine import StateMachine
     from mosaik.streams import Streams, StreamStats
     from mosaik.tickets.validator import TicketValidator
@@ -266,7 +266,7 @@ class Network:
         running = self._started()
         if running.groups is None:
             from mosaik.groups import Groups
-            from mosaik.groups.runtime.machine.row_storage import RowStorage
+            from mosaik.replica.apply.row_storage import RowStorage
 
             node = _GroupsNode(self, running, self._handlers, self._encryption_keys)
             rows = RowStorage(self.config.storage.rows, self.config.storage.row_memory)
@@ -649,7 +649,7 @@ class _GroupsNode:
         return self._discovery.watch(lambda _: changed())
 
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
-        from mosaik.groups.bonds.wire import PROTOCOL
+        from mosaik.replica.bonds.wire import PROTOCOL
 
         return await self._discovery.dial_logged(address, PROTOCOL, peer, timeout=timeout)
 
@@ -679,13 +679,13 @@ class _Running:
     @cached_property
     def roster(self) -> Roster:
         """The node's groups, for its status."""
-        from mosaik.groups.status.roster import Roster
+        from mosaik.services.status.roster import Roster
 
         return Roster()
 
     @cached_property
     def key_uses(self) -> KeyUses:
-        from mosaik.groups.key_uses import KeyUses
+        from mosaik.replica.identity.key_uses import KeyUses
 
         return KeyUses()
 

@@ -1,4 +1,7 @@
-"""Decide which tests are too slow for ``make test``, which clock they use, and how their time is limited."""
+"""Decide which tests are too slow for ``make test``, which clock they use, and how their time is limited.
+
+The fixtures at the end are shared by the tests of several packages.
+"""
 
 from __future__ import annotations
 
@@ -8,18 +11,21 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Generator
+from collections.abc import AsyncIterator, Generator
 from contextlib import nullcontext
 from typing import Final, Protocol, cast
 
 import pytest
+import pytest_asyncio
 from pytest_asyncio import is_async_test
 
 from mosaik._system.limits import raise_open_files_limit
 from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import ConfigError
+from mosaik.replica.bonds import bootstrap_guard
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
+from tests.groups.fakes import World
 from tests.landing import is_release_only
 from tests.run import ROOT, SIMULATIONS
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
@@ -110,7 +116,7 @@ def choose_clock(request: pytest.FixtureRequest) -> Generator[None]:
 def tolerate_full_computer() -> Generator[None]:
     """Keep a computer that has a few gigabytes left from giving every node in this process a problem."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("mosaik.groups.status.resources.MAX_MARGIN", 128 << 20)
+        patch.setattr("mosaik.services.status.resources.MAX_MARGIN", 128 << 20)
         yield
 
 
@@ -207,3 +213,17 @@ def pytest_sessionstart() -> None:
 def plain_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the library sync with `os.fsync` on macOS too, for a test that replaces that function."""
     monkeypatch.setattr("mosaik._system.syncs._FULL_SYNC", None)
+
+
+@pytest.fixture
+def short_claim_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a node bootstrap soon although unreachable peers list its group."""
+    monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 0.1)
+
+
+@pytest_asyncio.fixture
+async def world() -> AsyncIterator[World]:
+    """The shared transport and catalog of a test's nodes, which are closed afterwards."""
+    world = World()
+    yield world
+    await world.close()

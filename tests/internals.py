@@ -4,7 +4,7 @@ from typing import Any
 
 from mosaik import Group, Network
 from mosaik.discovery.discovery import DiscoveryService
-from mosaik.groups.bonds.bond import Bonds
+from mosaik.replica.bonds.bond import Bonds
 
 
 def discovery_of(network: Network) -> DiscoveryService:

@@ -30,7 +30,7 @@ LIMITS: Final = {
     # Every rule of consensus.
     "tests/consensus/": inf,
     # The conformance kit and the kills, on every backend.
-    "tests/groups/runtime/snapshots/test_kills.py": inf,
+    "tests/replica/snapshots/test_kills.py": inf,
     "tests/processes/test_kills.py": inf,
     "tests/storage/adapter/test_adapter.py::test_documented_store_passes_rule": inf,
     "tests/storage/backends/rocksdb/test_wal_records.py::test_saved_copy_survives_a_kill": inf,
@@ -39,7 +39,7 @@ LIMITS: Final = {
     "tests/storage/durability/test_crash.py": inf,
     "tests/testing/storage/test_conformance.py": inf,
     # A purge that claims success.
-    "tests/groups/runtime/purge/test_erasure.py": inf,
+    "tests/services/purge/test_erasure.py": inf,
     # Upgrades of mosaik, and of an application.
     "tests/admin/convert/": inf,
     "tests/golden/": inf,

@@ -49,7 +49,9 @@ OTHER_TESTS: Final = {
     "groups": ("processes", "simulation/selftest"),
     "machines": ("groups/upgrades", "processes/tasks"),
     "network": ("test_network.py",),
+    "replica": ("groups", "processes", "simulation/selftest"),
     "schema": ("cli/test_schema.py", "groups/upgrades"),
+    "services": ("client", "monitoring"),
     "state_machine": ("groups/upgrades",),
     "storage": ("processes/test_kills.py", "testing/storage"),
 }

@@ -5,7 +5,17 @@ import sys
 from pathlib import Path
 
 BASE = {"_version", "errors", "_system", "_util", "encoding", "primitives", "schema", "config"}
-CORE = {"storage", "state_machine", "consensus", "transport", "tickets", "discovery", "groups"}
+CORE = {
+    "storage",
+    "state_machine",
+    "consensus",
+    "transport",
+    "tickets",
+    "discovery",
+    "replica",
+    "services",
+    "groups",
+}
 
 COUNTER = """
 import asyncio, sys

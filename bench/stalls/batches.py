@@ -18,8 +18,7 @@ import msgspec
 from bench.stalls.loopwatch import TICK, Stall
 from bench.stalls.watched import MACHINE, Stalls, WatchedMap, stalls_of
 from mosaik.cli.node.run import run_async
-from mosaik.groups import Consistency, Group, GroupKey
-from mosaik.groups.config import ConsensusConfig, Normal, Observer
+from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, Normal, Observer
 from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.testing import Cluster, Process

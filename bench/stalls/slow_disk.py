@@ -9,7 +9,7 @@ from typing import Final
 
 from bench.stalls.loopwatch import Stall
 from bench.stalls.watched import stalls_of
-from mosaik.groups.config import Observer
+from mosaik.groups import Observer
 from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.testing import Cluster

@@ -20,8 +20,7 @@ from examples.demo.verify import verify
 from examples.demo.watchdog import Watchdog
 from mosaik._util.loops import run_together
 from mosaik.errors import ConfigError
-from mosaik.groups import Group
-from mosaik.groups.config import Observer
+from mosaik.groups import Group, Observer
 from mosaik.machines import Map
 from mosaik.network import Network
 from mosaik.storage.registry import examine_storage

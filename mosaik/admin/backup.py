@@ -30,11 +30,11 @@ from mosaik.storage.backup.format import (
 )
 from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.storage.data_dir.unrestored import known_groups
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.maintenance import inspect_log, list_groups, scan_inspected_log
+from mosaik.storage.framework.state import log_id_of
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
-from mosaik.storage.store.state import log_id_of
-from mosaik.storage.store.store import EngineStore
 
 
 class BackupResult(NamedTuple):

@@ -40,10 +40,10 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.storage.backup.format import LogHeader, read_header, verify_run
 from mosaik.storage.contract import Capability, LogIdentity
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.offline import open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.pool import Store
 
 #: Bytes of entries that are read at a time, and written in one transaction.
 _SLICE: Final = 1 << 20

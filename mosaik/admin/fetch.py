@@ -36,28 +36,28 @@ from mosaik.errors import (
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotMetadata
-from mosaik.storage.backup.continuous.bucket import (
+from mosaik.services.backup.bucket.bucket import (
     Bucket,
     Content,
     ForkedBackup,
     open_bucket,
     run_header_of,
 )
-from mosaik.storage.backup.continuous.coverage import by_chain
-from mosaik.storage.backup.continuous.names import BackupObject
-from mosaik.storage.backup.continuous.plan import (
+from mosaik.services.backup.bucket.coverage import by_chain
+from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.bucket.plan import (
     cut_after,
     list_clusters,
     plan_path,
     select_cluster,
     select_groups,
 )
-from mosaik.storage.backup.continuous.run_format import RunHeader
+from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
 from mosaik.storage.backup.point import Point
+from mosaik.storage.framework.state import log_id_of
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from mosaik.storage.store.state import log_id_of
 from mosaik.storage.url import is_memory_url
 
 _PARALLEL_DOWNLOADS: Final = 8

@@ -10,9 +10,9 @@ from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
+from mosaik.storage.framework.maintenance import InspectedLog, inspect_log, survey_logs
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import InspectedLog, inspect_log, survey_logs
-from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 

@@ -31,10 +31,10 @@ from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.data_dir.retired_keys import KeyFloor
+from mosaik.storage.framework.maintenance import inspect_log
+from mosaik.storage.framework.ownership import is_unused
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import inspect_log
-from mosaik.storage.store.ownership import is_unused
-from mosaik.storage.store.pool import Store
 
 #: How many of a log's newest entries a new state machine must be able to decode.
 _CHECKED_ENTRIES: Final = 1000

@@ -5,7 +5,7 @@ a group that has lost its quorum has no leader, so older entries are never read 
 goes unnoticed. This module reads every entry.
 
 A replacement is accepted only if it has the expected checksum, which the next entry or the
-watermark records (see `mosaik.storage.store.repair`). So a repair never puts an entry into a log
+watermark records (see `mosaik.storage.framework.repair`). So a repair never puts an entry into a log
 that was not there before.
 
 The other stores may have pruned an entry. A snapshot that covers it serves instead: the log takes the
@@ -26,16 +26,16 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import (
+from mosaik.storage.framework.maintenance import (
     clear_faulty,
     inspect_log,
     record_snapshot,
     scan_inspected_log,
     survey_logs,
 )
-from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.framework.verify import Finding
+from mosaik.storage.offline import open_offline
 from mosaik.storage.url import StorageURL
 
 #: The maximum number of bytes read from another log to repair one corrupt range.

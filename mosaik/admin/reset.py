@@ -22,9 +22,9 @@ from mosaik.primitives.encryption import Keys
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.data_dir.pages import delete_pages
+from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import load_plugin, probe_storage
-from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.url import StorageURL, is_memory_url
 
 

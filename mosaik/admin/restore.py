@@ -84,11 +84,11 @@ from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.data_dir.unrestored import Unrestored, known_groups
+from mosaik.storage.framework.batch import STORE_ID_SIZE
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import open_storage
-from mosaik.storage.store.batch import STORE_ID_SIZE
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.pool import Store
 from mosaik.transport.identity import Identity
 
 #: The warning after a restore that has forced a new cluster.

@@ -40,7 +40,7 @@ from mosaik.storage.backup.format import (
     truncate_header,
 )
 from mosaik.storage.backup.point import Moment, Point, require_retained
-from mosaik.storage.store.state import log_id_of
+from mosaik.storage.framework.state import log_id_of
 
 
 class RewindReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,11 +26,11 @@ from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.backup.format import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
+from mosaik.storage.framework.log import GroupLog
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.snapshots import open_snapshot_store
 from mosaik.storage.snapshots.archive import SnapshotArchive, shared_marker
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from mosaik.storage.store.log import GroupLog
 from mosaik.storage.url import StorageURL
 from mosaik.transport.identity import KEY_NAME
 

@@ -12,11 +12,11 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.encoding.digest import short
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Entry
+from mosaik.storage.framework.maintenance import inspect_log, scan_inspected_log, survey_logs
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.framework.verify import Finding, read_past_corruption
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log, survey_logs
-from mosaik.storage.store.pool import Store
-from mosaik.storage.store.store import EngineStore
-from mosaik.storage.store.verify import Finding, read_past_corruption
 from mosaik.storage.url import StorageURL
 
 _QUARANTINED: Final = (

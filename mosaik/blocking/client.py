@@ -16,13 +16,13 @@ from mosaik.blocking.loop import current
 from mosaik.client.calls import Read
 from mosaik.client.direct import NOT_TRIED, Unfinished
 from mosaik.config import DEFAULT_GROUP
-from mosaik.groups.credential import Credential
-from mosaik.groups.key import GroupKey
-from mosaik.groups.results import Consistency, QueryResultAt
-from mosaik.groups.tracing import trace_blocking_query
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.replica.calls.results import Consistency, QueryResultAt
+from mosaik.replica.calls.tracing import trace_blocking_query
+from mosaik.replica.identity.credential import Credential
+from mosaik.replica.identity.key import GroupKey
 from mosaik.state_machine.protocol.calls import Returning
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.tickets.validator import TicketValidator

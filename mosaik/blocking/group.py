@@ -10,11 +10,11 @@ from mosaik.groups import group as aio
 from mosaik.groups import tasks as aio_tasks
 from mosaik.groups import timers as aio_timers
 from mosaik.groups import when as aio_when
-from mosaik.groups.config import ConsensusConfig, GroupConfig
-from mosaik.groups.results import Consistency, QueryResultAt
-from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index
+from mosaik.replica.calls.results import Consistency, QueryResultAt
+from mosaik.replica.identity.config import ConsensusConfig, GroupConfig
+from mosaik.replica.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.state_machine.protocol.calls import Returning
 
 A_co = TypeVar("A_co", covariant=True)

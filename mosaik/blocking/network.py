@@ -29,9 +29,9 @@ from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SQLAlchemyEngine
-from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport import Identity
 

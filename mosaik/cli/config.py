@@ -9,8 +9,8 @@ from mosaik.cli.local_classes import allow_local_stores, search_working_director
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.groups.config import GroupConfig
 from mosaik.machines import StateMachine
+from mosaik.replica.identity.config import GroupConfig
 from mosaik.state_machine.protocol.factory import call_named, create_machine
 
 #: Read if neither ``--config`` nor the environment names a file.

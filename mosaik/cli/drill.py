@@ -34,10 +34,10 @@ from mosaik.cli.output import print_admin_warnings, print_json, print_warning, p
 from mosaik.config import Config, NetworkSection, SnapshotsSection, StorageSection
 from mosaik.errors import ConfigError, GroupError, MosaikError
 from mosaik.groups import Group
-from mosaik.groups.config import GroupConfig
 from mosaik.machines import StateMachine
 from mosaik.network import Network
 from mosaik.primitives.encryption import keys_in_use
+from mosaik.replica.identity.config import GroupConfig
 from mosaik.storage.backup.point import Moment, Point, format_time, parse_point
 from mosaik.transport.memory import MemoryHub
 

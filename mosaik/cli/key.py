@@ -12,10 +12,10 @@ from mosaik.cli.cluster.rotate import rotate
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_fields, print_result
 from mosaik.errors import ConfigError
-from mosaik.groups.credential import Credential
-from mosaik.groups.key import GroupKey, read_key_or_credential
 from mosaik.primitives.encryption import FILE_PREFIX, EncryptionKey
 from mosaik.primitives.peer import SecretKey
+from mosaik.replica.identity.credential import Credential
+from mosaik.replica.identity.key import GroupKey, read_key_or_credential
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256SigningKey,

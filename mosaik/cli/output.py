@@ -24,7 +24,7 @@ from mosaik.errors import ConfigError, RemoteTraceback
 if TYPE_CHECKING:
     from rich.progress import Progress
 
-    from mosaik.groups.status import GroupReport
+    from mosaik.services.status import GroupReport
 
 
 #: The value of a quarantined replica's ``quarantined`` field in a report.

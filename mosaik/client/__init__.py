@@ -6,7 +6,7 @@ it, and the `router` chooses the member to use. With `direct`, a blocking caller
 and storage, which a client does not need.
 
 Both check their arguments in `settings`, find a member with `search`, and authenticate it in
-`connection`. The members' side is `mosaik.groups.clients`.
+`connection`. The members' side is `mosaik.services.server`.
 """
 
 from mosaik.client.client import Client

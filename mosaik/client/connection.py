@@ -24,8 +24,15 @@ from mosaik.errors import (
     PermissionDenied,
     WrongKey,
 )
-from mosaik.groups.clients.lanes import Lanes
-from mosaik.groups.clients.wire import (
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.primitives.old_release import IF_OLD
+from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.primitives.ticket import Ticket
+from mosaik.replica.identity.credential import Credential
+from mosaik.replica.identity.key import GroupKey
+from mosaik.services.server.lanes import Lanes
+from mosaik.services.server.wire import (
     IDLE_TIMEOUT,
     KEY_NOT_YET_KNOWN,
     PROTOCOL,
@@ -43,13 +50,6 @@ from mosaik.groups.clients.wire import (
     requests_codec,
     transcript,
 )
-from mosaik.groups.credential import Credential
-from mosaik.groups.key import GroupKey
-from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.primitives.old_release import IF_OLD
-from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
-from mosaik.primitives.ticket import Ticket
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.transport.contract import CloseReason, Link, Transport
 from mosaik.transport.direct import DirectLink

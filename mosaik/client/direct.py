@@ -39,9 +39,12 @@ from mosaik.client.calls import Read
 from mosaik.client.connection import Connection, Credentials, connect_directly
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import CodecError, LinkClosed, MosaikError, ProtocolViolation
-from mosaik.groups.clients.lanes import Lanes
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.groups.clients.wire import (
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.primitives.position import Index
+from mosaik.replica.calls.results import Pending, QueryResultAt
+from mosaik.services.server.lanes import Lanes
+from mosaik.services.server.outcome_codec import OutcomeCodec
+from mosaik.services.server.wire import (
     IDLE_TIMEOUT,
     Outcome,
     Reply,
@@ -49,9 +52,6 @@ from mosaik.groups.clients.wire import (
     replies_codec,
     requests_codec,
 )
-from mosaik.groups.results import Pending, QueryResultAt
-from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.primitives.position import Index
 from mosaik.state_machine.values.result_codec import is_error
 from mosaik.transport.contract import Transport
 from mosaik.transport.direct import DirectLink

@@ -55,8 +55,25 @@ from mosaik.errors import (
     UnknownMember,
     VersionNotInForce,
 )
-from mosaik.groups.clients import operations
-from mosaik.groups.clients.operator_protocol import (
+from mosaik.groups.tasks import Tasks
+from mosaik.groups.timers import Timers
+from mosaik.primitives.encryption import EncryptionKey, using_keys
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.ticket import Ticket
+from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.replica.identity.credential import Credential, check_caller_name
+from mosaik.replica.identity.key import GroupKey
+from mosaik.services.operations.recorded_schema import RecordedSchema
+from mosaik.services.purge.progress import (
+    UNLISTED,
+    PurgeReport,
+    follow_purge,
+    unconfirmed_purge,
+)
+from mosaik.services.purge.unfinished import wait_for_sweeps
+from mosaik.services.server import operations
+from mosaik.services.server.operator_protocol import (
     KEEP_ALIVE_INTERVAL,
     OPERATOR_PROTOCOL,
     Greeting,
@@ -68,25 +85,8 @@ from mosaik.groups.clients.operator_protocol import (
     reply_codec,
     request_codec,
 )
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.groups.credential import Credential, check_caller_name
-from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.machine.sweep_reports import SweepReport
-from mosaik.groups.runtime.purge.progress import (
-    UNLISTED,
-    PurgeReport,
-    follow_purge,
-    unconfirmed_purge,
-)
-from mosaik.groups.runtime.purge.unfinished import wait_for_sweeps
-from mosaik.groups.runtime.recorded_schema import RecordedSchema
-from mosaik.groups.status import GroupReport, SnapshotReport
-from mosaik.groups.tasks import Tasks
-from mosaik.groups.timers import Timers
-from mosaik.primitives.encryption import EncryptionKey, using_keys
-from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.peer import SecretKey
-from mosaik.primitives.ticket import Ticket
+from mosaik.services.server.outcome_codec import OutcomeCodec
+from mosaik.services.status import GroupReport, SnapshotReport
 from mosaik.state import RowChange, State, StateReader
 from mosaik.storage.backup.file import backup_path, write_backup
 from mosaik.storage.backup.format import verify_stream

@@ -25,7 +25,7 @@ from typing import Final, Protocol
 
 from mosaik.encoding.digest import short
 from mosaik.errors import DialCause, DialError
-from mosaik.groups.clients.wire import Member
+from mosaik.services.server.wire import Member
 
 log = logging.getLogger("mosaik.client")
 

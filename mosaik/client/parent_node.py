@@ -79,7 +79,7 @@ def has_parent_node() -> bool:
 
 
 def parent_witness_files() -> LockedFiles | None:
-    """Return the directory in which the parent node's member testifies; see `mosaik.groups.witness`.
+    """Return the directory in which the parent node's member testifies; see `mosaik.replica.witness`.
 
     Every client may look there, however it was configured, because a file is named after its cluster.
     """

@@ -43,7 +43,7 @@ from mosaik.errors import (
     PermissionDenied,
     WrongKey,
 )
-from mosaik.groups.clients.wire import ALL_ANSWERED, Replies
+from mosaik.services.server.wire import ALL_ANSWERED, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
 log = logging.getLogger("mosaik.client")

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import GroupMismatch
-from mosaik.groups.clients.wire import Declared, Welcome
 from mosaik.primitives.machine_spec import MachineSpec, describe_difference
 from mosaik.schema.calls.adapter import Adapter, Calls
 from mosaik.schema.calls.names import describe_call
@@ -24,6 +23,7 @@ from mosaik.schema.compare import Change, Kind, compare
 from mosaik.schema.model import ANY, Role, Schema, tag_of
 from mosaik.schema.spec import contents_of, require_well_formed
 from mosaik.schema.verdicts import judge
+from mosaik.services.server.wire import Declared, Welcome
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.unknown import literals_digest
 

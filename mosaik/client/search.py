@@ -36,8 +36,8 @@ from mosaik.errors import (
     NetworkError,
     PermissionDenied,
 )
-from mosaik.groups.clients.wire import Member
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.services.server.wire import Member
 from mosaik.transport.contract import CloseReason, Link
 
 #: The most addresses that are learned from members.

@@ -13,11 +13,11 @@ from mosaik._util.validation import check_node_name
 from mosaik.client.connection import Credentials
 from mosaik.config import Config
 from mosaik.errors import ConfigError
-from mosaik.groups.credential import Credential
-from mosaik.groups.key import GroupKey, read_key_or_credential
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
+from mosaik.replica.identity.credential import Credential
+from mosaik.replica.identity.key import GroupKey, read_key_or_credential
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.transport.address import HostPort
 from mosaik.transport.contract import Transport

@@ -9,14 +9,14 @@ from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.collections.replica.machine import CollectionMachine, Contents, Write
 from mosaik.errors import ClusterLost, ConfigError, QueryOffline
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPolicy
-from mosaik.groups.results import Watch
-from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.when import When
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
+from mosaik.replica.calls.results import Watch
+from mosaik.replica.state import FENCED
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SQLAlchemyEngine
-from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator
 
 S = TypeVar("S", bound=Contents)

@@ -23,8 +23,8 @@ from mosaik.etcd.client import Client
 from mosaik.etcd.encoding import Fields, Output
 from mosaik.etcd.messages import Message, Method
 from mosaik.etcd.status import Code, StatusError, status_of, too_large
-from mosaik.groups.clients.admission import Pass
 from mosaik.primitives.access import Caller
+from mosaik.services.server.admission import Pass
 
 log = logging.getLogger("mosaik.etcd")
 

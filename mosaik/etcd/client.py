@@ -8,7 +8,7 @@ from time import thread_time
 from typing import Any, Final
 
 from mosaik._util.pacing import Budget
-from mosaik.groups.clients.admission import Pass
+from mosaik.services.server.admission import Pass
 from mosaik.transport.certificates import RecordReader
 
 #: The bytes that are read from a stranger in one turn.

@@ -11,10 +11,10 @@ from mosaik.etcd.kv import read
 from mosaik.etcd.messages import Message, pb
 from mosaik.etcd.status import Code, StatusError
 from mosaik.etcd.store import Store, member_id
-from mosaik.groups.clients.operations import TransferLeader
 from mosaik.machines.key_value import GetRevision, GetUsage, Range
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Role
+from mosaik.services.server.operations import TransferLeader
 from mosaik.state_machine.protocol.keys import key_to_bytes
 
 #: The sizes of an item's key and value, its two revisions, its version and its lease.

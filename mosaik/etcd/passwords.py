@@ -17,9 +17,9 @@ from typing import Final
 
 from mosaik.errors import CodecError, ConfigError, PermissionDenied
 from mosaik.etcd.status import Code, StatusError, invalid, invalid_token
-from mosaik.groups.clients.admission import Pass, report_denial
-from mosaik.groups.credential import Credential, claims_codec
-from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.replica.identity.credential import Credential, claims_codec
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.server.admission import Pass, report_denial
 
 #: No transcript of a native link starts so.
 _PURPOSE: Final = b"mosaik etcd token 1"

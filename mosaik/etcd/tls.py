@@ -9,8 +9,8 @@ from cryptography import x509
 
 from mosaik.config import EtcdSection
 from mosaik.errors import ConfigError
-from mosaik.groups.runtime.expiries import ExpiryReport, expiry
 from mosaik.primitives.session_header import MAX_NAME
+from mosaik.replica.telemetry.expiries import ExpiryReport, expiry
 
 
 class Tls(NamedTuple):

@@ -13,8 +13,8 @@ async with network.groups().with_key(key).with_state_machine(Counter()).join() a
 `Groups` and the builder stages join a group. `Group` is the handle for commands, queries and
 membership changes. `When` waits for changes of state. `Tasks` and `Timers` administer those of a `Machine`.
 
-Internal packages lie below this API: `runtime` drives the consensus core, `bonds` holds the
-connections between members, and `clients` serves clients.
+This package has only what an application holds. `mosaik.replica` runs a group, and `mosaik.services`
+watches, serves and operates it.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -22,9 +22,21 @@ from typing import TYPE_CHECKING, Any
 from mosaik._util.lazy import import_lazily
 
 if TYPE_CHECKING:
-    from mosaik.groups.bonds.interface import Bond, Bonds, BondTermination
     from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
-    from mosaik.groups.config import (
+    from mosaik.groups.group import Group
+    from mosaik.groups.manager import Groups
+    from mosaik.groups.tasks import Tasks
+    from mosaik.groups.timers import Timers
+    from mosaik.groups.when import When
+    from mosaik.replica.apply.sweep_reports import SweepReport
+    from mosaik.replica.apply.task_reports import (
+        TaskCounts,
+        TaskFunctionReport,
+        TaskReport,
+    )
+    from mosaik.replica.bonds.interface import Bond, Bonds, BondTermination
+    from mosaik.replica.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
+    from mosaik.replica.identity.config import (
         ConsensusConfig,
         ConsensusConfigBuilder,
         GroupConfig,
@@ -33,26 +45,17 @@ if TYPE_CHECKING:
         Observer,
         Reluctant,
     )
-    from mosaik.groups.credential import Credential
-    from mosaik.groups.group import Group
-    from mosaik.groups.key import GroupKey
-    from mosaik.groups.manager import Groups
-    from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
-    from mosaik.groups.runtime.backup_reports import (
+    from mosaik.replica.identity.credential import Credential
+    from mosaik.replica.identity.key import GroupKey
+    from mosaik.replica.snapshots.policy import SnapshotPolicy
+    from mosaik.services.backup.reports import (
         BackupPurgeReport,
         BackupReport,
         RestorableRange,
     )
-    from mosaik.groups.runtime.machine.sweep_reports import SweepReport
-    from mosaik.groups.runtime.machine.task_reports import (
-        TaskCounts,
-        TaskFunctionReport,
-        TaskReport,
-    )
-    from mosaik.groups.runtime.purge.progress import MemberPurgeReport, PurgeReport
-    from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-    from mosaik.groups.runtime.timers import TimerReport
-    from mosaik.groups.status import (
+    from mosaik.services.operations.timers import TimerReport
+    from mosaik.services.purge.progress import MemberPurgeReport, PurgeReport
+    from mosaik.services.status import (
         ActivityReport,
         AttributeSize,
         Counters,
@@ -68,9 +71,6 @@ if TYPE_CHECKING:
         SnapshotReport,
         TransferReport,
     )
-    from mosaik.groups.tasks import Tasks
-    from mosaik.groups.timers import Timers
-    from mosaik.groups.when import When
     from mosaik.state_machine.protocol.call_health import CallReport
     from mosaik.tickets.validator import TicketValidator
 
@@ -130,56 +130,56 @@ __all__ = [
 
 #: The names are imported on first use, so that a client does not load consensus and storage.
 _HOMES = {
-    "ActivityReport": "mosaik.groups.status",
-    "AppliedRange": "mosaik.groups.results",
-    "AttributeSize": "mosaik.groups.status",
-    "BackupPurgeReport": "mosaik.groups.runtime.backup_reports",
-    "BackupReport": "mosaik.groups.runtime.backup_reports",
-    "Bond": "mosaik.groups.bonds.interface",
-    "BondTermination": "mosaik.groups.bonds.interface",
-    "Bonds": "mosaik.groups.bonds.interface",
+    "ActivityReport": "mosaik.services.status",
+    "AppliedRange": "mosaik.replica.calls.results",
+    "AttributeSize": "mosaik.services.status",
+    "BackupPurgeReport": "mosaik.services.backup.reports",
+    "BackupReport": "mosaik.services.backup.reports",
+    "Bond": "mosaik.replica.bonds.interface",
+    "BondTermination": "mosaik.replica.bonds.interface",
+    "Bonds": "mosaik.replica.bonds.interface",
     "CallReport": "mosaik.state_machine.protocol.call_health",
-    "ConsensusConfig": "mosaik.groups.config",
-    "ConsensusConfigBuilder": "mosaik.groups.config",
-    "Consistency": "mosaik.groups.results",
-    "Counters": "mosaik.groups.status",
-    "Credential": "mosaik.groups.credential",
-    "EventReport": "mosaik.groups.status",
-    "ExpiryReport": "mosaik.groups.status",
-    "ResourceReport": "mosaik.groups.status",
+    "ConsensusConfig": "mosaik.replica.identity.config",
+    "ConsensusConfigBuilder": "mosaik.replica.identity.config",
+    "Consistency": "mosaik.replica.calls.results",
+    "Counters": "mosaik.services.status",
+    "Credential": "mosaik.replica.identity.credential",
+    "EventReport": "mosaik.services.status",
+    "ExpiryReport": "mosaik.services.status",
+    "ResourceReport": "mosaik.services.status",
     "Group": "mosaik.groups.group",
-    "GroupConfig": "mosaik.groups.config",
-    "GroupKey": "mosaik.groups.key",
-    "GroupReport": "mosaik.groups.status",
+    "GroupConfig": "mosaik.replica.identity.config",
+    "GroupKey": "mosaik.replica.identity.key",
+    "GroupReport": "mosaik.services.status",
     "Groups": "mosaik.groups.manager",
-    "Histogram": "mosaik.groups.status",
+    "Histogram": "mosaik.services.status",
     "KeyStage": "mosaik.groups.builder",
-    "LeadershipPreference": "mosaik.groups.config",
-    "LimitReport": "mosaik.groups.status",
-    "LogReport": "mosaik.groups.status",
+    "LeadershipPreference": "mosaik.replica.identity.config",
+    "LimitReport": "mosaik.services.status",
+    "LogReport": "mosaik.services.status",
     "MachineStage": "mosaik.groups.builder",
-    "MemberPurgeReport": "mosaik.groups.runtime.purge.progress",
-    "MemberReport": "mosaik.groups.status",
-    "Normal": "mosaik.groups.config",
-    "Observer": "mosaik.groups.config",
-    "Pending": "mosaik.groups.results",
-    "Problem": "mosaik.groups.status",
-    "PurgeReport": "mosaik.groups.runtime.purge.progress",
-    "QueryResultAt": "mosaik.groups.results",
-    "Reluctant": "mosaik.groups.config",
-    "RestorableRange": "mosaik.groups.runtime.backup_reports",
-    "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
-    "SnapshotReport": "mosaik.groups.status",
+    "MemberPurgeReport": "mosaik.services.purge.progress",
+    "MemberReport": "mosaik.services.status",
+    "Normal": "mosaik.replica.identity.config",
+    "Observer": "mosaik.replica.identity.config",
+    "Pending": "mosaik.replica.calls.results",
+    "Problem": "mosaik.services.status",
+    "PurgeReport": "mosaik.services.purge.progress",
+    "QueryResultAt": "mosaik.replica.calls.results",
+    "Reluctant": "mosaik.replica.identity.config",
+    "RestorableRange": "mosaik.services.backup.reports",
+    "SnapshotPolicy": "mosaik.replica.snapshots.policy",
+    "SnapshotReport": "mosaik.services.status",
     "StorageStage": "mosaik.groups.builder",
-    "SweepReport": "mosaik.groups.runtime.machine.sweep_reports",
-    "TaskCounts": "mosaik.groups.runtime.machine.task_reports",
-    "TaskFunctionReport": "mosaik.groups.runtime.machine.task_reports",
-    "TaskReport": "mosaik.groups.runtime.machine.task_reports",
+    "SweepReport": "mosaik.replica.apply.sweep_reports",
+    "TaskCounts": "mosaik.replica.apply.task_reports",
+    "TaskFunctionReport": "mosaik.replica.apply.task_reports",
+    "TaskReport": "mosaik.replica.apply.task_reports",
     "Tasks": "mosaik.groups.tasks",
     "TicketValidator": "mosaik.tickets.validator",
-    "TimerReport": "mosaik.groups.runtime.timers",
+    "TimerReport": "mosaik.services.operations.timers",
     "Timers": "mosaik.groups.timers",
-    "TransferReport": "mosaik.groups.status",
+    "TransferReport": "mosaik.services.status",
     "When": "mosaik.groups.when",
 }
 

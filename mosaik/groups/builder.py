@@ -28,18 +28,18 @@ from mosaik._util.validation import Seconds, seconds
 from mosaik.config import MIN_ROW_MEMORY, BackupSection
 from mosaik.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.errors import CodecError, ConfigError
-from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
-from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.log.storage_choice import StorageChoice
-from mosaik.groups.runtime.machine.row_storage import RowStorage
-from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.replica.apply.row_storage import RowStorage
+from mosaik.replica.identity.config import ConsensusConfig, GroupConfig
+from mosaik.replica.identity.key import GroupKey
+from mosaik.replica.log.storage_choice import StorageChoice
+from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.state_machine.noop import NoOp
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.values.classes import require_storable
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SQLAlchemyEngine
-from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator, check_validator, signature_of
 
 C = TypeVar("C")

@@ -15,34 +15,34 @@ from mosaik._util.loops import require_loop
 from mosaik._util.spans import has_span
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, Rejected
-from mosaik.groups.bonds.interface import Bonds
-from mosaik.groups.clients.operations import Operation
-from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.importing import ROW_TIMEOUT, Import, ImportTarget
-from mosaik.groups.key import GroupKey, shared_secret
-from mosaik.groups.key_rotation import finish_key_rotation
-from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
-from mosaik.groups.runtime import closing
-from mosaik.groups.runtime.backup import stream_group
-from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
-from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.machine.watchers import Part
-from mosaik.groups.runtime.port import PurgeWait
-from mosaik.groups.runtime.purge.from_task import purge_from_task
-from mosaik.groups.runtime.purge.progress import (
+from mosaik.groups.tasks import Tasks
+from mosaik.groups.timers import Timers
+from mosaik.groups.when import When
+from mosaik.primitives.idempotency_key import IdempotencyKey
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
+from mosaik.replica import closing
+from mosaik.replica.apply.watchers import Part
+from mosaik.replica.bonds.interface import Bonds
+from mosaik.replica.calls.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
+from mosaik.replica.calls.tracing import trace_call
+from mosaik.replica.identity.config import Changes, ConsensusConfig, GroupConfig
+from mosaik.replica.identity.key import GroupKey, shared_secret
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.port import PurgeWait
+from mosaik.services.backup.online import stream_group
+from mosaik.services.key_rotation import finish_key_rotation
+from mosaik.services.operations.changes import leave, reconfigure, remove, transfer, upgrade
+from mosaik.services.purge.from_task import purge_from_task
+from mosaik.services.purge.progress import (
     PurgeReport,
     begin_purge,
     follow_purge,
     report_purge,
 )
-from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
-from mosaik.groups.tasks import Tasks
-from mosaik.groups.timers import Timers
-from mosaik.groups.tracing import trace_call
-from mosaik.groups.when import When
-from mosaik.primitives.idempotency_key import IdempotencyKey
-from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
+from mosaik.services.server.operations import Operation
+from mosaik.services.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.state_machine.protocol.calls import Returning
 from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
 from mosaik.state_machine.protocol.returned import ReturnedReader

@@ -14,32 +14,32 @@ from weakref import WeakValueDictionary
 from mosaik._system.limits import count_open_files, open_files_limit
 from mosaik.config import BackupSection, ClientsSection
 from mosaik.errors import ConfigError, StoragePoisoned
-from mosaik.groups._host import HostNode
-from mosaik.groups.bonds.acceptor import Acceptor
-from mosaik.groups.bonds.mesh import Mesh
-from mosaik.groups.bonds.peering import Peering
-from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.groups.builder import KeyStage
-from mosaik.groups.clients.acceptor import ClientAcceptor
-from mosaik.groups.clients.operator_protocol import OPERATOR_PROTOCOL
-from mosaik.groups.clients.wire import PROTOCOL as CLIENT_PROTOCOL
-from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import BorrowedGroup, Group
-from mosaik.groups.key import GroupKey
-from mosaik.groups.key_uses import KeyUse
-from mosaik.groups.leadership import LeaderMover
-from mosaik.groups.runtime import closing
-from mosaik.groups.runtime.backup import stream_groups
-from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.limits import LimitReport, NodeLimits
-from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.runtime.log.storage_choice import StorageChoice
-from mosaik.groups.runtime.machine.keys.result_budget import ResultBudget
-from mosaik.groups.runtime.machine.row_storage import RowStorage
-from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.groups.status.roster import Roster
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import MAX_GROUPS
+from mosaik.replica import closing
+from mosaik.replica.apply.row_storage import RowStorage
+from mosaik.replica.bonds.acceptor import Acceptor
+from mosaik.replica.bonds.mesh import Mesh
+from mosaik.replica.bonds.peering import Peering
+from mosaik.replica.bonds.wire import PROTOCOL
+from mosaik.replica.identity.config import ConsensusConfig, GroupConfig, Observer
+from mosaik.replica.identity.key import GroupKey
+from mosaik.replica.identity.key_uses import KeyUse
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.log.open import OpenedLog
+from mosaik.replica.log.storage_choice import StorageChoice
+from mosaik.replica.node import HostNode
+from mosaik.replica.sessions.keys.result_budget import ResultBudget
+from mosaik.replica.snapshots.policy import SnapshotPolicy
+from mosaik.replica.telemetry.limits import LimitReport, NodeLimits
+from mosaik.services.backup.online import stream_groups
+from mosaik.services.leadership import LeaderMover
+from mosaik.services.server.acceptor import ClientAcceptor
+from mosaik.services.server.operator_protocol import OPERATOR_PROTOCOL
+from mosaik.services.server.wire import PROTOCOL as CLIENT_PROTOCOL
+from mosaik.services.status.roster import Roster
 from mosaik.state_machine.protocol.isolation import warn_of_ignored_context
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.backup.file import write_backup

@@ -2,7 +2,10 @@
 
 import builtins
 
-from mosaik.groups.clients.operations import (
+from mosaik.replica.apply.task_reports import TaskFilter, TaskReport
+from mosaik.services.operations.tasks import check_cancel, check_filter, check_function, check_retry
+from mosaik.services.operations.timers import check_limit
+from mosaik.services.server.operations import (
     CancelTasks,
     ListTasks,
     PauseTasks,
@@ -11,9 +14,6 @@ from mosaik.groups.clients.operations import (
     ResumeTasks,
     RetryTasks,
 )
-from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
-from mosaik.groups.runtime.tasks import check_cancel, check_filter, check_function, check_retry
-from mosaik.groups.runtime.timers import check_limit
 
 
 class Tasks:

@@ -3,8 +3,8 @@
 import builtins
 
 from mosaik._util.validation import check_key
-from mosaik.groups.clients.operations import CancelTimer, ListTimers, Perform, RetryTimer
-from mosaik.groups.runtime.timers import TimerReport, check_limit
+from mosaik.services.operations.timers import TimerReport, check_limit
+from mosaik.services.server.operations import CancelTimer, ListTimers, Perform, RetryTimer
 
 
 class Timers:

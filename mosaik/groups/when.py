@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
-from mosaik.groups.results import Pending, Watch
-from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
+from mosaik.replica.calls.results import Pending, Watch
+from mosaik.replica.state import GroupState
 
 P = TypeVar("P", Index, Cursor)
 

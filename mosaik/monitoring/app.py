@@ -25,9 +25,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from mosaik.groups.status import GroupReport
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.monitoring.monitor import Monitor, NodeStatus
+from mosaik.services.status import GroupReport
 
 __all__ = ["MonitoringApp"]
 

@@ -16,12 +16,12 @@ from typing import Final
 
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.groups.runtime.activity import TASK_BOUNDS, Latencies
-from mosaik.groups.runtime.backup_reports import BackupReport
-from mosaik.groups.status import GroupReport, Histogram, MemberReport
-from mosaik.groups.status.limits import NODE_LIMITS
-from mosaik.groups.status.problems import CATALOG
 from mosaik.monitoring.monitor import Monitor, NodeStatus
+from mosaik.replica.telemetry.activity import TASK_BOUNDS, Latencies
+from mosaik.services.backup.reports import BackupReport
+from mosaik.services.status import GroupReport, Histogram, MemberReport
+from mosaik.services.status.limits import NODE_LIMITS
+from mosaik.services.status.problems import CATALOG
 from mosaik.streams import StreamStats
 
 try:

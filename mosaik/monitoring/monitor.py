@@ -26,14 +26,14 @@ from msgspec.structs import replace
 from mosaik._system.memory import resident_bytes
 from mosaik._version import __version__
 from mosaik.discovery import Discovery
-from mosaik.groups.bonds.statuses import PeerStatuses
-from mosaik.groups.runtime.activity import Latencies
-from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.resource_reports import ResourceReport
-from mosaik.groups.runtime.turns import SLICE
-from mosaik.groups.status import ActivityReport, GroupReport, Histogram, Problem, build_report
-from mosaik.groups.status.problems import problem
-from mosaik.groups.status.roster import Roster, Totals
+from mosaik.replica.bonds.statuses import PeerStatuses
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.telemetry.activity import Latencies
+from mosaik.replica.telemetry.resource_reports import ResourceReport
+from mosaik.replica.turns import SLICE
+from mosaik.services.status import ActivityReport, GroupReport, Histogram, Problem, build_report
+from mosaik.services.status.problems import problem
+from mosaik.services.status.roster import Roster, Totals
 from mosaik.streams import StreamStats
 
 #: Seconds between two measurements of the event loop's delay.

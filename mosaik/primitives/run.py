@@ -29,7 +29,7 @@ same layout. The two kinds of *record* can be concatenated in any order.
 
 The run's own CRC covers every byte, so one call verifies all its entries. The entries' checksums
 are computed again only if a stored run fails it, to name the corrupt ones
-(`mosaik.storage.store.format.expansion`), and when a whole log is verified.
+(`mosaik.storage.framework.format.expansion`), and when a whole log is verified.
 """
 
 from __future__ import annotations

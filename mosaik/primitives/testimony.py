@@ -7,7 +7,7 @@ from mosaik.primitives.position import Count
 
 
 class Testimony(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A follower's statement that it is in this term of this cluster; see `mosaik.groups.witness`."""
+    """A follower's statement that it is in this term of this cluster; see `mosaik.replica.witness`."""
 
     group: bytes
     cluster_id: bytes

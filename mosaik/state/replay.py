@@ -15,7 +15,6 @@ from typing import Any
 
 from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
-from mosaik.groups.runtime.snapshots.contents import skip_sessions
 from mosaik.machines.machine.base import Machine, runner_of
 from mosaik.machines.machine.evaluation.effects import CommandEffects, decode_effects
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC
@@ -23,6 +22,7 @@ from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef
 from mosaik.primitives.session_header import command_of, split_effects
+from mosaik.replica.snapshots.contents import skip_sessions
 from mosaik.state.attributes import Attributes
 from mosaik.state.state import State
 from mosaik.storage.backup.point import Moment

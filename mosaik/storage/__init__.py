@@ -27,6 +27,8 @@ from mosaik.storage.backends.rocksdb.store import RocksDbLogStore
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.protocol import AsyncStorage, Batch, Storage
 from mosaik.storage.registry import (
@@ -36,8 +38,6 @@ from mosaik.storage.registry import (
     open_existing,
     open_storage,
 )
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.pool import Store
 from mosaik.storage.url import Seconds, Size, StorageURL
 from mosaik.storage.writer import Writer
 

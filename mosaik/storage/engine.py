@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-The framework (`mosaik.storage.store`) does what is the same for every database: it validates
+The framework (`mosaik.storage.framework`) does what is the same for every database: it validates
 batches, verifies checksums, checks identities, takes the lock, keeps the watermark and handles
 failed writes. An engine only provides an ordered table with an atomic, synced commit. It stores two
 kinds of opaque value:
@@ -173,7 +173,7 @@ class HasEpoch(Protocol):
 
     The store counts how often it has been opened. That count, the *epoch*, locks out earlier
     connections. The framework also uses it to detect a server that was rolled back
-    (`mosaik.storage.store.rollback`).
+    (`mosaik.storage.framework.rollback`).
     """
 
     @property

@@ -13,8 +13,8 @@ from shlex import quote
 from mosaik._system.paths import from_url_path
 from mosaik._system.users import is_root, user_name
 from mosaik.errors import StorageUnavailable
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.registry import examine_storage, load_plugin, normal_url, open_existing
-from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL
 
 

@@ -38,21 +38,21 @@ from mosaik.errors import (
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Engine, Layout, Location, Probe
 from mosaik.storage.extras import driver_remedy
-from mosaik.storage.store.deletion import Deletion, deleting_files, deletion_of_logs
-from mosaik.storage.store.file_guard import EnginePlace
-from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
-from mosaik.storage.store.open import (
+from mosaik.storage.framework.deletion import Deletion, deleting_files, deletion_of_logs
+from mosaik.storage.framework.file_guard import EnginePlace
+from mosaik.storage.framework.fork_safety import close_engine, register_engine, store_file_matcher
+from mosaik.storage.framework.open import (
     EngineWrapper,
     StoreFiles,
     make_store_directory,
     open_engine_store,
     translate_open_errors,
 )
-from mosaik.storage.store.ownership import (
+from mosaik.storage.framework.ownership import (
     read_owner,
 )
-from mosaik.storage.store.pool import Store, share
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.pool import Store, share
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 #: The version of the plugin interface. A plugin states the version that it was written for.

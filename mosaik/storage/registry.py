@@ -31,11 +31,11 @@ from mosaik.storage.adapter.plugin import (
 )
 from mosaik.storage.engine import Probe
 from mosaik.storage.extras import driver_remedy
+from mosaik.storage.framework.deletion import Deletion
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SERVERS, normalize
-from mosaik.storage.store.deletion import Deletion
-from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
 
 _REINSTALL: Final = ". The package metadata is of another release; install mosaik-raft again"

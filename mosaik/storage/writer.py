@@ -54,10 +54,10 @@ from mosaik.errors import (
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.run import runs_of
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.store.format.watermark import MAX_LAG
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.pool import Store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.format.watermark import MAX_LAG
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
 
 T = TypeVar("T")
 _logger = logging.getLogger(__name__)

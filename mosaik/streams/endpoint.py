@@ -25,11 +25,11 @@ from mosaik._util.pacing import Budget
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.encoding.schema import describe_shape
 from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, StreamClosed
-from mosaik.groups.key_uses import KeyUse, KeyUses
-from mosaik.groups.results import Watch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.old_release import IF_OLD
 from mosaik.primitives.peer import PeerEntry
+from mosaik.replica.calls.results import Watch
+from mosaik.replica.identity.key_uses import KeyUse, KeyUses
 from mosaik.streams.settings import Settings
 from mosaik.streams.stats import ChannelStats, StreamStats
 from mosaik.streams.when import Subscribed, satisfies

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 from mosaik._util.validation import MAX_NAME
 from mosaik.errors import ConfigError
-from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry
+from mosaik.replica.identity.key import GroupKey
 
 
 class StreamKey:

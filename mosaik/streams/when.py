@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from mosaik._util.logging import RateLimitedLog
-from mosaik.groups.results import Watch
 from mosaik.primitives.peer import PeerEntry
+from mosaik.replica.calls.results import Watch
 
 Predicate = Callable[[PeerEntry], bool]
 

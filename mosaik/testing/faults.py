@@ -24,8 +24,8 @@ from mosaik._system.fs import make_directory
 from mosaik._system.sharing import rename_over, when_unused
 from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import Change, Description, Engine, StorageURL, Store, open_storage
+from mosaik.storage.framework.fork_safety import close_engine
 from mosaik.storage.plugin import Plugin
-from mosaik.storage.store.fork_safety import close_engine
 
 __all__ = ["DiskFaults", "write_faults"]
 

@@ -17,8 +17,6 @@ from mosaik.errors import (
     Rejected,
     VersionNotInForce,
 )
-from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -32,6 +30,8 @@ from mosaik.machines.machine.tasks.commands import FailRun, FinishRun, StartTask
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Applied, Cursor
+from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.state_machine.protocol.calls import Returning, preview
 from mosaik.state_machine.protocol.isolation import Isolation
 from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of

@@ -6,10 +6,10 @@ from typing import Any, Protocol, TypeVar, overload
 from mosaik._util.validation import Seconds
 from mosaik.coordination.target import Target
 from mosaik.errors import Rejected
-from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Applied
+from mosaik.replica.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
 from mosaik.state_machine.protocol.calls import Returning
 
 C_contra = TypeVar("C_contra", contravariant=True)

@@ -22,18 +22,18 @@ from mosaik.admin.fetch import Selection, fetch_backups
 from mosaik.cli import main
 from mosaik.errors import NotRetained, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.services.backup.bucket import plan
+from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
+from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.state import StateReader
-from mosaik.storage.backup.continuous import plan
-from mosaik.storage.backup.continuous.bucket import Bucket, open_bucket
-from mosaik.storage.backup.continuous.names import BackupObject
-from mosaik.storage.backup.continuous.run_format import RunHeader
 from mosaik.storage.backup.format import check_backup
 from mosaik.storage.backup.point import Moment
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.admin.test_rewind import Notes, entries_of
-from tests.groups.runtime.snapshots.harness import running
 from tests.planting import Bug, bug, edits, returns
-from tests.storage.backup.logs import Log, corrupt, put_backup
+from tests.replica.snapshots.harness import running
+from tests.services.backup.bucket.logs import Log, corrupt, put_backup
 
 KEY = EncryptionKey(bytes(32))
 

@@ -12,10 +12,18 @@ from mosaik.cli import main
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.storage import LogIdentity
 from tests.groups.fakes import KEY
-from tests.groups.runtime.post_office import PASSWORD, RUNS, STUCK, Closed, Office, Swept, reset
-from tests.groups.runtime.snapshots.harness import force_new_cluster, join, running
-from tests.groups.runtime.test_tasks import counts, messages, post
 from tests.planting import skips
+from tests.replica.snapshots.harness import force_new_cluster, join, running
+from tests.services.operations.post_office import (
+    PASSWORD,
+    RUNS,
+    STUCK,
+    Closed,
+    Office,
+    Swept,
+    reset,
+)
+from tests.services.operations.test_tasks import counts, messages, post
 from tests.waiting import until
 
 WAYS: Final = ["online", "offline", "snapshot", "memory", "point", "recovery"]

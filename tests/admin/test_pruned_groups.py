@@ -15,13 +15,13 @@ from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import make_plan
 from mosaik.admin.rebind import rebind_store
 from mosaik.cli import main
-from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter
+from mosaik.replica.identity.config import GroupConfig
 from mosaik.storage import LogIdentity
 from mosaik.testing import read_log
 from mosaik.transport.identity import Identity
 from tests.groups.fakes import KEY, fast
-from tests.groups.runtime.snapshots.harness import ONE, VALUE, AnyGroup
+from tests.replica.snapshots.harness import ONE, VALUE, AnyGroup
 
 CONFIG = fast(bootstrap_delay=0.01)
 #: With one snapshot and no later entry, the log is empty.

@@ -18,7 +18,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, LogIdentity, Store, open_storage
-from mosaik.storage.store.format.segments import all_segments
+from mosaik.storage.framework.format.segments import all_segments
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import (
     OTHER,

@@ -15,14 +15,14 @@ from mosaik.admin.backup import back_up_store
 from mosaik.admin.rewind import RewindReport
 from mosaik.cli import main
 from mosaik.errors import NotRetained, StorageError
-from mosaik.groups.clients.operations import Revoke
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.services.server.operations import Revoke
 from mosaik.storage.backup.format import check_backup, read_runs
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.groups.fakes import KEY
-from tests.groups.runtime.snapshots.harness import ONE, QUICK, VALUE, AnyGroup, fill, join, running
+from tests.replica.snapshots.harness import ONE, QUICK, VALUE, AnyGroup, fill, join, running
 
 
 class Notes(Machine, name="notes"):

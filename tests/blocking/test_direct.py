@@ -25,12 +25,12 @@ from mosaik.client import direct
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.config import ClientsSection, Config
 from mosaik.errors import ConfigError, GroupError, GroupTerminated
-from mosaik.groups.clients.connection import ClientConnection
-from mosaik.groups.clients.wire import Replies, replies_codec
-from mosaik.groups.witness import WitnessReader
 from mosaik.machines.key_value import GetRevision, KeyValueRejected, Range
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.peer import SecretKey
+from mosaik.replica.witness import WitnessReader
+from mosaik.services.server.connection import ClientConnection
+from mosaik.services.server.wire import Replies, replies_codec
 from mosaik.transport import tls
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
 

@@ -21,8 +21,8 @@ from mosaik.errors import (
     OutcomeUnknown,
     QueryOffline,
 )
-from mosaik.groups.runtime import changes
 from mosaik.machines import Counter, KeyValue
+from mosaik.services.operations import changes
 from tests.blocking.support import ALONE, KEY, join, until
 
 SHORT = 0.05

@@ -25,7 +25,7 @@ from mosaik.cli import main
 from mosaik.cli.schema.file import MAX_FILE_BYTES
 from mosaik.encoding.codec import PlainCodec
 from mosaik.errors import GroupMismatch, GroupTerminated
-from mosaik.groups.clients import operations, operator_protocol
+from mosaik.services.server import operations, operator_protocol
 from tests.client.member import KEY
 
 FIRST = """

@@ -13,7 +13,7 @@ import pytest
 from mosaik import EncryptionKey, Machine, Network, Operator, command
 from mosaik.cli import main
 from tests.client.member import ALONE, KEY
-from tests.groups.runtime.snapshots.harness import running
+from tests.replica.snapshots.harness import running
 
 Run = Callable[..., Awaitable[str]]
 ANN = '{"@": "Ticket", "holder": "ann"}'

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from mosaik import Client, Digest
-from mosaik.groups.runtime.machine.session_table import Session
 from mosaik.machines import Counter, StateMachine
 from mosaik.primitives.peer import SecretKey
+from mosaik.replica.sessions.session_table import Session
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.network import SimTransport, address_of

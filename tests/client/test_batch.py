@@ -18,8 +18,8 @@ from mosaik.errors import (
     ResultUnavailable,
     WrongKey,
 )
-from mosaik.groups.results import Pending
 from mosaik.primitives.position import Applied
+from mosaik.replica.calls.results import Pending
 from tests.client.member import member
 
 

@@ -20,11 +20,11 @@ from mosaik.errors import (
     OutcomeUnknown,
     PermissionDenied,
 )
-from mosaik.groups.clients.wire import Kind
-from mosaik.groups.results import Pending
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Put
 from mosaik.primitives.session_header import unwrap
+from mosaik.replica.calls.results import Pending
+from mosaik.services.server.wire import Kind
 from tests.client.member import KEY, member
 
 

@@ -29,16 +29,16 @@ from mosaik.errors import (
     Offline,
     WrongKey,
 )
-from mosaik.groups.clients import acceptor
-from mosaik.groups.clients.wire import Refusal, RefusalCause, answer_codec, hello_codec
 from mosaik.machines import Counter, Map
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.services.server import acceptor
+from mosaik.services.server.wire import Refusal, RefusalCause, answer_codec, hello_codec
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import Link
 from mosaik.transport.identity import write_key_file
 from tests.client.member import ALONE, KEY, member
-from tests.groups.bonds.test_admission import CLASS, DatedValidator
+from tests.replica.bonds.test_admission import CLASS, DatedValidator
 from tests.waiting import until
 
 ADD = Counter.Increment(1)

@@ -39,11 +39,6 @@ from mosaik.errors import (
     Offline,
     WrongKey,
 )
-from mosaik.groups.clients import admission, operator_protocol, wire
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.groups.clients.wire import Kind, Outcome, Reply, Request
-from mosaik.groups.credential import claims_codec
-from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.machines import Counter
 from mosaik.machines.machine.declarations.schedule import CancelTimer, FireTimer
 from mosaik.machines.machine.sweeps.trimming import DropStaleKeys
@@ -52,13 +47,18 @@ from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
+from mosaik.replica.identity.credential import claims_codec
+from mosaik.replica.sessions.session_table import CachedResult, Skipped
+from mosaik.services.server import admission, operator_protocol, wire
+from mosaik.services.server.outcome_codec import OutcomeCodec
+from mosaik.services.server.wire import Kind, Outcome, Reply, Request
 from mosaik.storage.backup.format import check_backup
 from mosaik.transport import CloseReason, Link, MemoryHub
 from tests.client.member import ALONE, KEY, Member, member
 from tests.client.test_limits import close_code, frame, raw_link, receive
 from tests.client.test_operator import Trio, operator_of, trio
-from tests.groups.bonds.test_admission import DatedValidator
-from tests.groups.runtime.post_office import Office
+from tests.replica.bonds.test_admission import DatedValidator
+from tests.services.operations.post_office import Office
 from tests.waiting import until
 
 __all__ = ["trio"]
@@ -430,7 +430,7 @@ async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Only the revocation itself can wake the service.
-    monkeypatch.setattr("mosaik.groups.clients.service._CHECK_INTERVAL", 1000)
+    monkeypatch.setattr("mosaik.services.server.service._CHECK_INTERVAL", 1000)
     async with (
         member(Counter(), ClientsSection(allow_admin=False)) as node,
         node.client(Counter(), key=OPS) as client,

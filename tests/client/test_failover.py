@@ -12,8 +12,8 @@ import pytest
 from mosaik import Consistency, Offline, OutcomeUnknown, QueryOffline
 from mosaik.client import dispatcher
 from mosaik.coordination import KV
-from mosaik.groups.runtime.machine import session_table
 from mosaik.machines import Counter, KeyValue, Map
+from mosaik.replica.sessions import session_table
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing.linearizability import History, assert_linearizable
 from tests.client.processes import AnyClient, ClientProcess, with_clients

@@ -7,15 +7,15 @@ import pytest
 from msgspec.msgpack import encode
 
 from mosaik.encoding.codec import Codec
-from mosaik.groups.clients.gathering import Gathering
-from mosaik.groups.clients.wire import Kind, Outcome, Request
-from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.owner import Requests
-from mosaik.groups.runtime.requests.reads import ReadQueue
-from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value.requests import Delete, Expire, Put
 from mosaik.primitives.session_header import SessionId, stamp
+from mosaik.replica.calls.results import Pending
+from mosaik.replica.requests.owner import Requests
+from mosaik.replica.requests.reads import ReadQueue
+from mosaik.replica.requests.request import Outcomes
+from mosaik.services.server.gathering import Gathering
+from mosaik.services.server.wire import Kind, Outcome, Request
 from mosaik.transport import CloseReason
 from tests.client.member import member
 from tests.client.test_limits import LIMITS, close_code, frame, raw_link, receive
@@ -86,8 +86,8 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
         submit_each(requests, payloads, report)
 
     monkeypatch.setattr(Requests, "submit_each", counted)
-    monkeypatch.setattr("mosaik.groups.clients.service.SLICE", 60)
-    monkeypatch.setattr("mosaik.groups.clients.service._REPLY_DELAY", 60)
+    monkeypatch.setattr("mosaik.services.server.service.SLICE", 60)
+    monkeypatch.setattr("mosaik.services.server.service._REPLY_DELAY", 60)
     calls = [[ADD], [ADD], [b"\xa3bad"], [stamp("root") + ADD], [ADD] * 5, [ADD]]
     async with member(Counter(), LIMITS) as node:
         links = [await raw_link(node) for _ in calls]
@@ -128,6 +128,6 @@ async def test_single_command_is_checked_like_one_of_many(
         return b""
 
     alone = await send()
-    monkeypatch.setattr("mosaik.groups.clients.connection.plain_command_of", never_plain)
+    monkeypatch.setattr("mosaik.services.server.connection.plain_command_of", never_plain)
     assert alone == await send()
     assert alone[0] is expected

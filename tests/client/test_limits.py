@@ -19,8 +19,12 @@ from mosaik.coordination import KV
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING
 from mosaik.errors import CodecError, ConfigError, DialError, LinkClosed, Offline, VersionNotInForce
-from mosaik.groups.clients import connection, lanes
-from mosaik.groups.clients.wire import (
+from mosaik.machines import Counter, KeyValue, Map, StateMachine
+from mosaik.machines.key_value import Put, Transaction
+from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.services.server import connection, lanes
+from mosaik.services.server.wire import (
     PROTOCOL,
     Kind,
     Outcome,
@@ -30,10 +34,6 @@ from mosaik.groups.clients.wire import (
     replies_codec,
     requests_codec,
 )
-from mosaik.machines import Counter, KeyValue, Map, StateMachine
-from mosaik.machines.key_value import Put, Transaction
-from mosaik.primitives.peer import SecretKey
-from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import CloseReason, Link, tls
 from tests.client.member import ALONE, KEY, Member, member

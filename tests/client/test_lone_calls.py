@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency, Machine, command, query
-from mosaik.groups.clients import service
-from mosaik.groups.clients.lanes import Lanes
-from mosaik.groups.clients.wire import requests_codec
 from mosaik.machines.machine.replication.leader.gathering import Gathering
+from mosaik.services.server import service
+from mosaik.services.server.lanes import Lanes
+from mosaik.services.server.wire import requests_codec
 from tests.client.member import member
 from tests.client.processes import AnyClient, with_clients
 

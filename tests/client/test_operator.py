@@ -30,19 +30,19 @@ from mosaik.errors import (
     UnknownMember,
     WrongKey,
 )
-from mosaik.groups.bonds import statuses
-from mosaik.groups.clients import acceptor, operations
-from mosaik.groups.clients import operator_protocol as wire
-from mosaik.groups.runtime.backup import stream_group
 from mosaik.machines import Counter, KeyValue, Map, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.replica.bonds import statuses
+from mosaik.services.backup.online import stream_group
+from mosaik.services.server import acceptor, operations
+from mosaik.services.server import operator_protocol as wire
 from mosaik.storage.backup.format import check_backup
 from mosaik.transport.contract import CloseReason, Link
 from tests.client.member import ALONE, KEY, Member, member
-from tests.groups.bonds.test_admission import CLASS, DatedValidator
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
-from tests.groups.test_status import codes, report_with
+from tests.replica.bonds.test_admission import CLASS, DatedValidator
+from tests.services.status.test_status import codes, report_with
 from tests.waiting import until
 
 #: No election may happen unless a test causes one, also on a loaded machine.

@@ -11,11 +11,11 @@ import pytest
 from mosaik import Credential, GroupKey, MosaikError, Operator, PermissionDenied, Rejected
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline
-from mosaik.groups.clients import operations, operator_log
-from mosaik.groups.runtime.machine.task_reports import TaskFilter
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import permissions, requests
 from mosaik.primitives.ids import PeerId
+from mosaik.replica.apply.task_reports import TaskFilter
+from mosaik.services.server import operations, operator_log
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.events import Item
 from tests.client.member import KEY, member

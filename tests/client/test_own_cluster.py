@@ -17,10 +17,10 @@ from mosaik.client.own_cluster import OwnCluster
 from mosaik.client.router import Router
 from mosaik.discovery import mdns
 from mosaik.errors import DialError, MosaikError, Offline, QueryOffline
-from mosaik.groups.clients import affiliation, operator_protocol
-from mosaik.groups.clients.connection import ClientConnection
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
+from mosaik.services.server import affiliation, operator_protocol
+from mosaik.services.server.connection import ClientConnection
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
 from tests.planting import Bug, bug, edits, returns, skips

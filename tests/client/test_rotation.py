@@ -6,8 +6,8 @@ import pytest
 
 from mosaik import PermissionDenied
 from mosaik.errors import LinkClosed, WrongKey
-from mosaik.groups.clients import acceptor, operator_protocol
 from mosaik.machines import Counter
+from mosaik.services.server import acceptor, operator_protocol
 from tests.client.member import KEY, member
 from tests.client.test_operator import operator_of
 from tests.waiting import until

@@ -14,10 +14,10 @@ from mosaik.client import connection, router
 from mosaik.client.search import MemberSearch
 from mosaik.config import Config
 from mosaik.errors import DialError, WrongKey
-from mosaik.groups.clients import acceptor
-from mosaik.groups.clients.wire import Member
 from mosaik.machines import Counter, NoOp, StateMachine
 from mosaik.primitives.ids import PeerId
+from mosaik.services.server import acceptor
+from mosaik.services.server.wire import Member
 from mosaik.transport import MemoryHub
 from tests.client.member import ALONE, KEY
 from tests.client.processes import AnyClient, ClientProcess, Clients, with_clients

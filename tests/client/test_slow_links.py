@@ -12,10 +12,10 @@ from mosaik import Consistency
 from mosaik._util.pacing import Window
 from mosaik.coordination import KV, Lock
 from mosaik.errors import QueryOffline
-from mosaik.groups.clients import connection
-from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
+from mosaik.replica.requests.request import Request
+from mosaik.services.server import connection
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.processes import with_clients
 

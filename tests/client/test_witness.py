@@ -14,17 +14,17 @@ from mosaik import Client, ConsensusConfig, Group, Network
 from mosaik._system.locked_files import LockedFile, LockedFiles
 from mosaik.consensus.raft import leader, read_index
 from mosaik.errors import QueryOffline
-from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.requests.owner import Requests
-from mosaik.groups.witness import WitnessPublisher, WitnessReader, decode_testimony
 from mosaik.machines import Counter
-from mosaik.storage.store.store import EngineStore
+from mosaik.replica.driver import Driver
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.requests.owner import Requests
+from mosaik.replica.witness import WitnessPublisher, WitnessReader, decode_testimony
+from mosaik.storage.framework.store import EngineStore
 from mosaik.transport import MemoryHub
 from tests.client.member import ALONE, KEY
-from tests.groups.runtime.log.test_rolled_back import Server
 from tests.planting import Bug, Patches, bug, edits, returns, wraps
 from tests.platforms import needs_linux
+from tests.replica.log.test_rolled_back import Server
 from tests.waiting import until
 
 pytestmark = [needs_linux("record locks"), pytest.mark.slow_variants]

@@ -213,7 +213,7 @@ async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: N
 async def test_store_holds_many_collections_and_refuses_changed_types(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.bonds.bootstrap_guard.JOIN_TIMEOUT", 0.1)
+    monkeypatch.setattr("mosaik.replica.bonds.bootstrap_guard.JOIN_TIMEOUT", 0.1)
     node = await nodes.start(tmp_path)
     options: OpenOptions = {**ALONE, "storage": "sqlite"}
     async with Cell.writer(node, "a", str, **options) as first:

@@ -19,9 +19,9 @@ from mosaik import Applied, Network, SnapshotPolicy
 from mosaik.collections import base
 from mosaik.encoding.codec import Codec
 from mosaik.errors import Rejected
-from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.primitives.position import Cursor
+from mosaik.replica.state import GroupState
 from mosaik.transport import MemoryHub
 from tests.collections.models import CASES, Case
 from tests.groups.fakes import KEY, fast

@@ -10,8 +10,8 @@ import pytest
 
 from mosaik.config import Config, ConsensusSection
 from mosaik.errors import ConfigError
-from mosaik.groups.config import SETTINGS, ConsensusConfig
 from mosaik.primitives.membership import Timeouts
+from mosaik.replica.identity.config import SETTINGS, ConsensusConfig
 
 FILE = """
 [network]

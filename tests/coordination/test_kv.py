@@ -9,8 +9,8 @@ import pytest
 
 from mosaik.coordination import KV, Delete, Item, Key, LeaseIsAlive, Put, Range
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
-from mosaik.groups.runtime.machine import session_table
 from mosaik.machines.key_value import Transaction
+from mosaik.replica.sessions import session_table
 from tests.coordination.cluster import simulated
 
 

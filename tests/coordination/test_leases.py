@@ -12,14 +12,14 @@ from msgspec.structs import replace
 from mosaik.coordination import KV, Lease, Lock
 from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
-from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.replay import clock as clock_module
-from mosaik.groups.runtime.machine.replay.clock import LeaderClock
 from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
 from mosaik.primitives.position import Cursor
+from mosaik.replica.apply.host import MachineHost
+from mosaik.replica.apply.replay import clock as clock_module
+from mosaik.replica.apply.replay.clock import LeaderClock
 from mosaik.state_machine.protocol.state_machine import Timers
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode

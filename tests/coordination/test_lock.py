@@ -13,8 +13,8 @@ import pytest
 from mosaik import Client
 from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put, target
 from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
-from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.machines import KeyValue
+from mosaik.replica.apply.watchers import Watchers
 from mosaik.state_machine.protocol.events import EventPage, EventRequest
 from tests.coordination.cluster import AnyGroup, simulated
 from tests.simulation.world.node import SimNode

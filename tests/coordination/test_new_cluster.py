@@ -22,7 +22,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
-from tests.groups.runtime.snapshots.harness import force_new_cluster
+from tests.replica.snapshots.harness import force_new_cluster
 from tests.waiting import until
 
 AnyGroup = Group[Any, Any, Any]

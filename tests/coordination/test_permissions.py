@@ -13,13 +13,13 @@ from mosaik.coordination import KV, Lock
 from mosaik.encoding.annotations import class_in
 from mosaik.encoding.codec import Codec
 from mosaik.errors import MosaikError
-from mosaik.groups.clients.wire import Kind
 from mosaik.machines import ApplyContext, KeyValue
 from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.leases import grant_key, lock_prefix
 from mosaik.machines.key_value.ranges import Range
 from mosaik.primitives.access import Caller
 from mosaik.primitives.position import Cursor
+from mosaik.services.server.wire import Kind
 from mosaik.state_machine.protocol.events import INTERNAL, EventRequest
 from mosaik.state_machine.protocol.state_machine import internals_of
 from tests.client.member import KEY, member

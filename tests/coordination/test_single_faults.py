@@ -12,11 +12,11 @@ import pytest
 
 from mosaik import Client, ConsensusConfig
 from mosaik.coordination import KV, Election, Lock, LockLease, lease
-from mosaik.groups.runtime import driver
-from mosaik.groups.runtime.log.io import slow_write_timeout
-from mosaik.groups.runtime.port import CorePort
-from mosaik.groups.status.build import build_report
 from mosaik.machines import KeyValue
+from mosaik.replica import driver
+from mosaik.replica.log.io import slow_write_timeout
+from mosaik.replica.port import CorePort
+from mosaik.services.status.build import build_report
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.checks.key_value import HISTORY_EVENTS
 from tests.simulation.world import client as client_module

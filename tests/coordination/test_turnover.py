@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from mosaik.coordination import KV, Delete, Lock, Put, Range
-from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.machines import KeyValue
+from mosaik.replica.apply.watchers import Watchers
 from tests.client.member import member
 from tests.coordination.test_watch import take
 from tests.waiting import until

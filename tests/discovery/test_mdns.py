@@ -15,11 +15,11 @@ from mosaik.discovery import mdns
 from mosaik.discovery.mdns import MAX_HINTS, Mdns
 from mosaik.errors import ConfigError, DialError, NetworkError
 from mosaik.groups import Observer
-from mosaik.groups.bonds import bootstrap_guard
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Put
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
+from mosaik.replica.bonds import bootstrap_guard
 from mosaik.transport import MemoryHub
 from tests.discovery import mdns_starts
 from tests.groups.fakes import KEY, fast

@@ -12,11 +12,11 @@ import pytest
 from mosaik import Client, Network, Operator
 from mosaik.discovery import DiscoveryConfig
 from mosaik.discovery.wire import Entries
-from mosaik.groups.bonds import bootstrap_guard
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Put
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.replica.bonds import bootstrap_guard
 from mosaik.transport import CloseReason, MemoryHub, TlsTransport
 from tests.discovery.conftest import Attacker
 from tests.groups.fakes import KEY, fast

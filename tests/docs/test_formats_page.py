@@ -8,21 +8,21 @@ from mosaik._util.secret_file import CREDENTIAL_MARK
 from mosaik.admin.force_new import plan
 from mosaik.cli.schema import file as schema_file
 from mosaik.discovery import wire as discovery
-from mosaik.groups.bonds.versions import SUPPORTED
-from mosaik.groups.clients import wire as clients
-from mosaik.groups.clients.operator_protocol import OPERATOR_PROTOCOL
-from mosaik.groups.runtime.snapshots import contents, page_files
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows import store as rows
 from mosaik.primitives import entry, hard_state, membership, peer, run, testimony
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.replica.snapshots import contents, page_files
+from mosaik.services.backup.bucket.names import CONTINUOUS_FORMAT
+from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.services.server import wire as clients
+from mosaik.services.server.operator_protocol import OPERATOR_PROTOCOL
 from mosaik.storage.backends.sql_tables.schema import REVISIONS
 from mosaik.storage.backup import format as backup
-from mosaik.storage.backup.continuous.names import CONTINUOUS_FORMAT
-from mosaik.storage.backup.continuous.run_format import RunHeader
 from mosaik.storage.data_dir import manifest
+from mosaik.storage.framework.format import metadata, watermark
 from mosaik.storage.snapshots import format as snapshot
-from mosaik.storage.store.format import metadata, watermark
 from mosaik.streams import wire as streams
 from mosaik.transport import frames
 from tests.docs.pages import DOCS

@@ -14,15 +14,7 @@ from mosaik.encoding import depth
 from mosaik.etcd import call, grpc, http2, importer, watch
 from mosaik.etcd import kv as etcd_kv
 from mosaik.etcd import server as etcd_server
-from mosaik.groups import ConsensusConfig, credential
-from mosaik.groups.clients import acceptor
-from mosaik.groups.clients import wire as client_wire
-from mosaik.groups.runtime.machine import idempotency, session_table
-from mosaik.groups.runtime.machine.keys import pages, result_budget
-from mosaik.groups.runtime.machine.keys.shares import Limit
-from mosaik.groups.runtime.requests import queue, reads
-from mosaik.groups.status.limits import LIMITS, NEARLY_FULL
-from mosaik.groups.status.problems import CATALOG
+from mosaik.groups import ConsensusConfig
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.key_value import limits as kv
 from mosaik.machines.key_value import machine as kv_machine
@@ -32,8 +24,17 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.rows import store as rows
 from mosaik.machines.machine.sweeps import backfills, slices
 from mosaik.primitives import access, entry, idempotency_key, machine_spec, peer, ticket
+from mosaik.replica.identity import credential
+from mosaik.replica.requests import queue, reads
+from mosaik.replica.sessions import idempotency, session_table
+from mosaik.replica.sessions.keys import pages, result_budget
+from mosaik.replica.sessions.keys.shares import Limit
 from mosaik.schema.calls import limit as call_limit
 from mosaik.schema.calls import tree
+from mosaik.services.server import acceptor
+from mosaik.services.server import wire as client_wire
+from mosaik.services.status.limits import LIMITS, NEARLY_FULL
+from mosaik.services.status.problems import CATALOG
 from mosaik.state_machine.protocol import events, holds
 from mosaik.state_machine.values import keys as table_keys
 from mosaik.storage.backends.lmdb.engine import LmdbOptions

@@ -8,8 +8,8 @@ import pytest
 
 from mosaik.encoding.codec import Codec, decode_json
 from mosaik.errors import CodecError, CommandFailed, ConfigError
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.tasks import lifecycle
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.state_machine.protocol.state_machine import internals_of, result_codec_of
 from mosaik.testing import MachineHarness
 from tests.schema.calls.support import release

@@ -227,12 +227,12 @@ def _main() -> None:
     small_cache = partial(Parameters, tail_entries=_CACHED_ENTRIES)
     try:
         with (
-            patch("mosaik.groups.config.Parameters", small_cache),
+            patch("mosaik.replica.identity.config.Parameters", small_cache),
             patch("mosaik.machines.machine.cells._CACHE_BYTES", _CACHED_BYTES),
             patch("mosaik.machines.machine.rows.collection._SHARDS", _SHARDS),
-            patch("mosaik.groups.runtime.machine.keys.index.BUCKETS", _KEY_BUCKETS),
+            patch("mosaik.replica.sessions.keys.index.BUCKETS", _KEY_BUCKETS),
             # So few keys would never reach the page file.
-            patch("mosaik.groups.runtime.machine.keys.pages.FILE_THRESHOLD", 0),
+            patch("mosaik.replica.sessions.keys.pages.FILE_THRESHOLD", 0),
             patch("mosaik.consensus.raft.lease.WITHHOLD_SECONDS", _WITHHOLD_SECONDS),
         ):
             run_async(_serve(config, writer.report))

@@ -10,7 +10,7 @@ from mosaik.errors import DialError, GroupTerminated, OutcomeUnknown
 from mosaik.testing import Cluster
 from tests.endurance.backups import bucket_of
 from tests.endurance.workload import TIMEOUT
-from tests.groups.runtime.purge.people import holders
+from tests.services.purge.people import holders
 
 __all__ = ["check_erased", "check_stored", "purge"]
 

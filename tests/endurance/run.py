@@ -36,9 +36,9 @@ from tests.endurance.machines import CountingLedger, Journal, SortingLedger
 from tests.endurance.rows import Scan
 from tests.endurance.usage import Children, Usage, measure
 from tests.endurance.workload import TIMEOUT, Site, Workload, connect, until
-from tests.groups.runtime.purge.people import MARK
 from tests.processes.support.kills import FAST
 from tests.processes.support.leased_reads import ON_FOLLOWER, ON_LEADER
+from tests.services.purge.people import MARK
 
 __all__ = ["Run", "make_cluster"]
 

@@ -13,7 +13,7 @@ from tests.endurance import backups, purges, rows, run
 from tests.endurance.machines import Books, CostlyLedger, CountingLedger, FreeLedger, Ledger
 from tests.endurance.rows import RowModel, summarize
 from tests.endurance.workload import Workload
-from tests.groups.runtime.purge.people import MARK
+from tests.services.purge.people import MARK
 
 
 @pytest.mark.slow_variants

@@ -22,12 +22,12 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.etcd import call, front, server
 from mosaik.etcd.messages import METHODS
 from mosaik.etcd.passwords import Passwords
-from mosaik.groups.clients import admission
 from mosaik.machines.key_value import Get
+from mosaik.services.server import admission
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, GrpcClient, Member, connect, members
 from tests.etcd.test_tls import DENIED, revoke
-from tests.groups.bonds.test_admission import DatedValidator
+from tests.replica.bonds.test_admission import DatedValidator
 from tests.waiting import until
 
 KEY = GroupKey.generate()

@@ -11,7 +11,7 @@ import time_machine
 
 from mosaik import GroupKey
 from mosaik.etcd import server
-from mosaik.groups.status import build_report
+from mosaik.services.status import build_report
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, Member, connect, members
 from tests.waiting import until

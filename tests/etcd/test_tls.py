@@ -13,9 +13,9 @@ import pytest_asyncio
 
 from mosaik import ConfigError, Network
 from mosaik.config import Config
-from mosaik.groups.results import Watch
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.access import Access
+from mosaik.replica.calls.results import Watch
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, Member, connect, members
 from tests.waiting import until

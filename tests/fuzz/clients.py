@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from mosaik.client.connection import connect
 from mosaik.encoding.codec import Codec
-from mosaik.groups.clients import lanes, operator_protocol, wire
-from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.machines import Counter
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.services.server import lanes, operator_protocol, wire
+from mosaik.services.server.outcome_codec import OutcomeCodec, results_codec
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import Link
 from tests.client.member import Member, member
@@ -120,9 +120,9 @@ TARGETS: Final = {
     "client-wire": Target(
         messages,
         (*map(round_trip, CODECS), OUTCOMES.decode_error, decode_result, results_codec.decode),
-        (*CODEC, "mosaik.groups.clients.outcome_codec"),
+        (*CODEC, "mosaik.services.server.outcome_codec"),
     ),
     "client-requests": Target(
-        requests_of_running_member, (served,), ("mosaik.groups.clients.connection",)
+        requests_of_running_member, (served,), ("mosaik.services.server.connection",)
     ),
 }

@@ -10,7 +10,7 @@ from msgspec import inspect
 
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-from mosaik.groups.clients.wire import Kind
+from mosaik.services.server.wire import Kind
 
 __all__ = ["encodings"]
 

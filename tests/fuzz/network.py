@@ -10,10 +10,10 @@ from typing import Any, Final, cast
 from mosaik.consensus import envelope_codec
 from mosaik.discovery import wire as discovery
 from mosaik.errors import LinkClosed, ProtocolViolation
-from mosaik.groups.bonds.wire import bond_codec, control_codec, end_codec, start_codec
 from mosaik.primitives import peer as peers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.replica.bonds.wire import bond_codec, control_codec, end_codec, start_codec
 from mosaik.tickets import Expiration, Jwt, Ticket
 from mosaik.transport.address import HostPort
 from mosaik.transport.connection import Connection

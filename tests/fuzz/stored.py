@@ -46,14 +46,14 @@ from mosaik.primitives.session_header import (
     with_effects,
     wrap,
 )
+from mosaik.services.backup.bucket.run_format import RunDecoder, RunEncoder, RunHeader
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sqlite import wal as sqlite_wal
 from mosaik.storage.backup import format as backup
-from mosaik.storage.backup.continuous.run_format import RunDecoder, RunEncoder, RunHeader
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.store.format import metadata, segments, watermark
+from mosaik.storage.framework.format import metadata, segments, watermark
 from mosaik.storage.url import StorageURL
 from mosaik.tickets import load_signing_key, load_verifying_key
 from mosaik.transport.identity import read_key_file
@@ -446,7 +446,7 @@ TARGETS: Final = {
         (read_run, read_run_resealed, in_segment),
         (
             *("mosaik.primitives.entry", "mosaik.primitives.session_header"),
-            *("mosaik.storage.store.format.segments", "mosaik.cli.log.dump"),
+            *("mosaik.storage.framework.format.segments", "mosaik.cli.log.dump"),
         ),
     ),
     "payload": Target(
@@ -457,7 +457,7 @@ TARGETS: Final = {
     "runs": Target(
         lambda: [STORED_RUNS[0].encoded, join_runs(STORED_RUNS)],
         (read_records, read_record_resealed, in_place_of_runs),
-        ("mosaik.primitives.run", "mosaik.storage.store.format.expansion"),
+        ("mosaik.primitives.run", "mosaik.storage.framework.format.expansion"),
     ),
     "records": Target(
         lambda: [
@@ -473,9 +473,11 @@ TARGETS: Final = {
             round_trip(hard_state_codec),
             round_trip(configuration_codec),
         ),
-        ("mosaik.encoding.codec", "mosaik.storage.store.format.metadata"),
+        ("mosaik.encoding.codec", "mosaik.storage.framework.format.metadata"),
     ),
-    "watermark": Target(slots, (marks, marks_resealed), ("mosaik.storage.store.format.watermark",)),
+    "watermark": Target(
+        slots, (marks, marks_resealed), ("mosaik.storage.framework.format.watermark",)
+    ),
     "engines": Target(
         wals,
         (wal, wal_resealed, rocksdb_wal.find_break),
@@ -487,7 +489,7 @@ TARGETS: Final = {
         ("mosaik.storage.backup.format", "mosaik.primitives.entry"),
     ),
     "shipped-run": Target(
-        shipped_runs, (shipped_run,), ("mosaik.storage.backup.continuous.run_format",)
+        shipped_runs, (shipped_run,), ("mosaik.services.backup.bucket.run_format",)
     ),
     "snapshot": Target(
         snapshot_files,
@@ -497,7 +499,7 @@ TARGETS: Final = {
     "settings": Target(
         lambda: [SETTINGS],
         (settings,),
-        ("mosaik.config", "mosaik.groups.config"),
+        ("mosaik.config", "mosaik.replica.identity.config"),
     ),
     "url": Target(lambda: URLS, (url,), ("mosaik.storage.url",)),
     "plan": Target(
@@ -506,6 +508,10 @@ TARGETS: Final = {
     "keys": Target(
         written_keys,
         (keys,),
-        ("mosaik.groups.key", "mosaik.tickets.keys.algorithms", "mosaik.tickets.keys.base"),
+        (
+            "mosaik.replica.identity.key",
+            "mosaik.tickets.keys.algorithms",
+            "mosaik.tickets.keys.base",
+        ),
     ),
 }

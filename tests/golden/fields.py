@@ -18,13 +18,13 @@ from mosaik.cli.node.reloads import Result
 from mosaik.cli.schema.file import SchemaFile
 from mosaik.client.parent_node import _ParentNode
 from mosaik.encoding.wire_type import DequeBox, TupleBox
-from mosaik.groups.runtime.recorded_schema import RecordedSchema
-from mosaik.groups.runtime.resource_reports import ResourceReport
-from mosaik.groups.runtime.timers import TimerReport
 from mosaik.machines.machine.sweeps.store import Sweep
 from mosaik.primitives.entry import InternalCommand
+from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.schema.calls.pack import Pack
 from mosaik.schema.contents import SpecContents
+from mosaik.services.operations.recorded_schema import RecordedSchema
+from mosaik.services.operations.timers import TimerReport
 from mosaik.storage.data_dir.manifest import ManifestEntry
 from tests.golden.messages import library_modules, show
 

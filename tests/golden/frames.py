@@ -16,19 +16,19 @@ from unittest.mock import Mock, patch
 from mosaik import ConsensusConfig, GroupKey
 from mosaik.discovery.wire import SignedDeparture
 from mosaik.errors import Offline, Rejected
-from mosaik.groups.bonds.handshake import Handshake
-from mosaik.groups.clients import wire as clients
-from mosaik.groups.clients.lanes import Lanes
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.run import join_runs, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
+from mosaik.replica.bonds.handshake import Handshake
+from mosaik.replica.identity.config import GroupConfig
+from mosaik.services.backup.bucket.names import BackupObject, Chain
+from mosaik.services.server import wire as clients
+from mosaik.services.server.lanes import Lanes
+from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.state_machine.protocol.events import Item
-from mosaik.storage.backup.continuous.names import BackupObject, Chain
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Ticket
 from mosaik.transport.badges import Badges

@@ -24,7 +24,7 @@ from mosaik import (
     query,
     task,
 )
-from mosaik.groups.runtime.purge.progress import report_purge
+from mosaik.services.purge.progress import report_purge
 
 RowPlace = Literal["file", "memory"]
 

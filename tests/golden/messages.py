@@ -20,16 +20,16 @@ import msgspec
 import mosaik
 from mosaik.collections.replica import queue, table, vector
 from mosaik.encoding.codec import Codec
-from mosaik.groups.runtime.machine.task_reports import TaskReport
-from mosaik.groups.runtime.purge.progress import PurgeReport
-from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffects
 from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives.testimony import Testimony
+from mosaik.replica.apply.task_reports import TaskReport
 from mosaik.schema.calls import pack
+from mosaik.services.purge.progress import PurgeReport
+from mosaik.services.status import GroupReport, SnapshotReport
 from mosaik.state_machine.values import classes
-from mosaik.storage.store.format.metadata import MetadataCodec
+from mosaik.storage.framework.format.metadata import MetadataCodec
 from tests.fuzz.examples import encodings
 from tests.golden.labels import LABELS
 

@@ -32,9 +32,9 @@ from mosaik.collections import Dict, OpenOptions, PriorityQueue, Vec
 from mosaik.config import BackupSection, Config
 from mosaik.coordination import KV, watch
 from mosaik.errors import CommandFailed
-from mosaik.groups.credential import Credential
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Acquire, GetLock, Put
+from mosaik.replica.identity.credential import Credential
 
 __all__ = [
     "VARIANTS",

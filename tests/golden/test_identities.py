@@ -10,9 +10,9 @@ import pytest
 
 from mosaik import ConsensusConfig, EncryptionKey, GroupKey, Network
 from mosaik.collections import Dict, PriorityQueue, Vec
-from mosaik.groups.config import GroupConfig
-from mosaik.groups.credential import Credential
 from mosaik.machines import Counter, KeyValue, Map
+from mosaik.replica.identity.config import GroupConfig
+from mosaik.replica.identity.credential import Credential
 from mosaik.transport.identity import Identity
 from tests.golden.nodes import Shop
 

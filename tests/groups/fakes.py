@@ -17,18 +17,18 @@ from mosaik._util.predecessor import PredecessorWait
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
-from mosaik.groups.key_uses import KeyUses
-from mosaik.groups.witness import WitnessFiles
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
+from mosaik.replica.identity.key_uses import KeyUses
+from mosaik.replica.witness import WitnessFiles
 from mosaik.storage import GroupLog, Store
 from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.contract import Capability, Description, LogIdentity
-from mosaik.storage.store.ownership import claim
-from mosaik.storage.store.state import LogSlot
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.ownership import claim
+from mosaik.storage.framework.state import LogSlot
+from mosaik.storage.framework.store import EngineStore
 from mosaik.transport import Link, MemoryHub, MemoryTransport
 from mosaik.transport.badges import Badges
 

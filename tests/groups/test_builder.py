@@ -15,9 +15,9 @@ import pytest_asyncio
 
 from mosaik.errors import CodecError, ConfigError, GroupTerminated
 from mosaik.groups import ConsensusConfig, Group, Groups
-from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.machines import ApplyContext, Counter, NoOp, StateMachine
 from mosaik.primitives.ids import Digest
+from mosaik.replica.log.storage_choice import StorageChoice
 from mosaik.storage import Description
 from mosaik.tickets import Expiration, Hs256, Jwt
 from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World

@@ -33,7 +33,6 @@ from mosaik.cli.state import history
 from mosaik.errors import PermissionDenied
 from mosaik.groups import importing
 from mosaik.groups.importing import Import
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.context import PackedContext
 from mosaik.machines.machine.declarations.schedule import CancelTimer
@@ -44,6 +43,7 @@ from mosaik.machines.machine.indexes.keeper import IndexKeeper
 from mosaik.machines.machine.replication.leader import tip
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.machine.views.elements import Elements
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.schema.calls.pack import PACK_NAME, Pack, encode_pack
 from mosaik.state import StateReader
 from mosaik.state_machine.protocol.events import EventRequest

@@ -13,8 +13,8 @@ from mosaik import Machine, Operator, command, query
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, VersionNotInForce
 from mosaik.machines import Counter
 from tests.groups.fakes import KEY, World
-from tests.groups.test_status import codes
 from tests.groups.upgrades.support import Nodes
+from tests.services.status.test_status import codes
 from tests.waiting import until
 
 MIGRATIONS: Final[list[int]] = []

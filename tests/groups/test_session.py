@@ -18,10 +18,10 @@ from mosaik import (
     command,
 )
 from mosaik.errors import ResultUnavailable
-from mosaik.groups.runtime.machine import idempotency, session_table
-from mosaik.groups.runtime.machine.keys import pages, results
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines import Counter
+from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.replica.sessions import idempotency, session_table
+from mosaik.replica.sessions.keys import pages, results
 from tests.client.processes import with_clients
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
 from tests.simulation.world.node import SimNode

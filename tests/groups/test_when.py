@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from mosaik.errors import GroupTerminated
-from mosaik.groups.results import Pending
-from mosaik.groups.runtime.state import GroupState
 from mosaik.groups.when import When
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
+from mosaik.replica.calls.results import Pending
+from mosaik.replica.state import GroupState
 
 ME, OTHER = PeerId.from_bytes(b"m" * 32), PeerId.from_bytes(b"o" * 32)
 

@@ -20,12 +20,12 @@ from msgspec.structs import replace
 from mosaik import GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config, StorageSection
 from mosaik.errors import CommandFailed, ConfigError, GroupError
-from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.machines import ApplyContext, Map
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
+from mosaik.replica.bonds.statuses import PeerStatuses
 from mosaik.storage.url import StorageURL
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from tests.monitoring.endpoint import WAITING, get_until, http_client, join, served_node

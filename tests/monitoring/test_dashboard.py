@@ -21,10 +21,10 @@ from mosaik.machines import Map
 from mosaik.monitoring.server import MonitoringServer
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
-from tests.groups.runtime.post_office import Office
-from tests.groups.runtime.snapshots import harness
 from tests.groups.upgrades.releases import backfill, release
 from tests.monitoring.endpoint import WAITING, Vault, join
+from tests.replica.snapshots import harness
+from tests.services.operations.post_office import Office
 
 pytestmark = [
     pytest.mark.slow,

@@ -18,17 +18,17 @@ from mosaik import Client, Machine, Network, Rejected, command
 from mosaik.config import BackupSection, Config
 from mosaik.coordination import KV
 from mosaik.groups import ResourceReport
-from mosaik.groups.runtime.activity import CommandCounts
-from mosaik.groups.status.problems import BACKGROUND_PROBLEMS, CATALOG
-from mosaik.groups.status.resource_problems import SHORTAGES
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.primitives.entry import HEADER_SIZE
+from mosaik.replica.telemetry.activity import CommandCounts
+from mosaik.services.status.problems import BACKGROUND_PROBLEMS, CATALOG
+from mosaik.services.status.resource_problems import SHORTAGES
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.docs.pages import DOCS, ROOT
-from tests.groups.runtime.post_office import Office
 from tests.monitoring.test_monitor import start_group
+from tests.services.operations.post_office import Office
 from tests.waiting import until
 
 RULES = ROOT / "deploy" / "prometheus"

@@ -15,7 +15,7 @@ from mosaik.errors import GroupTerminated
 from mosaik.groups import Group
 from mosaik.machines import Counter
 from tests.groups.fakes import FAST
-from tests.groups.test_status import Broken
+from tests.services.status.test_status import Broken
 from tests.waiting import until
 
 

@@ -15,8 +15,8 @@ from mosaik.errors import (
     MosaikError,
     Offline,
 )
-from mosaik.groups.results import AppliedRange
 from mosaik.primitives.position import Applied, IndexRange
+from mosaik.replica.calls.results import AppliedRange
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """The data, clients and consumers of mosaik 0.12.0 are refused with the steps, and nothing is changed.
 
-The data is what 0.12.0 recorded. `tests.groups.bonds.test_versions` has the peers, and
+The data is what 0.12.0 recorded. `tests.replica.bonds.test_versions` has the peers, and
 `tests.storage.test_golden` the stores of every backend.
 """
 

@@ -9,10 +9,10 @@ from typing import Final
 
 import pytest
 
-from mosaik.groups.bonds.wire import PROTOCOL
 from mosaik.machines import Map
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
+from mosaik.replica.bonds.wire import PROTOCOL
 from mosaik.testing import Cluster
 from mosaik.transport import certificates, tls
 from mosaik.transport.frames import Hello

@@ -15,8 +15,8 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.testing import Cluster
 from mosaik.testing.processes.process import RequestFailed
 from tests.docs.pages import ROOT
-from tests.groups.runtime.snapshots import paged_shop
-from tests.groups.runtime.snapshots.paged_shop import Shop, flip_bits
+from tests.replica.snapshots import paged_shop
+from tests.replica.snapshots.paged_shop import Shop, flip_bits
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

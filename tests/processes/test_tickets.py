@@ -13,9 +13,9 @@ import pytest
 
 from mosaik import Operator
 from mosaik.errors import DialError
-from mosaik.groups.status import GroupReport
 from mosaik.machines import Map
 from mosaik.primitives.peer import SecretKey
+from mosaik.services.status import GroupReport
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from mosaik.transport import Identity

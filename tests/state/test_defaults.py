@@ -9,13 +9,13 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from mosaik import Machine, command
-from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_spec
 from mosaik.primitives.machine_spec import machine_spec_codec
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state import StateReader
 from mosaik.state.text import to_json
-from tests.groups.runtime.snapshots.harness import running
+from tests.replica.snapshots.harness import running
 
 
 class Mode(Enum):

@@ -22,7 +22,7 @@ from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
 from tests.client.member import KEY, member
 from tests.client.test_operator import operator_of
-from tests.groups.runtime.snapshots.harness import running
+from tests.replica.snapshots.harness import running
 
 
 class Color(Enum):

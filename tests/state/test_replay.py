@@ -14,15 +14,15 @@ import pytest
 
 from mosaik import CommandFailed, Machine, Rejected, Since, Table, command
 from mosaik.cli import main
-from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.executor import EffectsExecutor
+from mosaik.replica.apply.host import MachineHost
 from mosaik.state import EnumMember, NoValue, Record, StateReader, changes
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay
-from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.planting import edits, returns
+from tests.replica.snapshots.harness import force_new_cluster, running
 
 Rows = list[tuple[Any, Any]]
 Seen = dict[int, dict[str, Rows]]

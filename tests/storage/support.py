@@ -16,9 +16,9 @@ from mosaik.primitives.run import Run
 from mosaik.storage import Change, Description, LogIdentity
 from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.engine import Layout
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.open import SidecarFiles, open_engine_store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.open import SidecarFiles, open_engine_store
+from mosaik.storage.framework.store import EngineStore
 
 PEER = b"p" * 32
 OTHER = b"o" * 32

@@ -18,7 +18,7 @@ from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
 from mosaik.storage import Store, list_backends, open_storage
-from mosaik.storage.store.format import metadata
+from mosaik.storage.framework.format import metadata
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 from tests.storage.golden.make import (
     BACKENDS,

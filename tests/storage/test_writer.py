@@ -22,9 +22,9 @@ from mosaik.errors import (
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, GroupLog, Store, Writer, open_storage, writer
-from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.open import open_engine_store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.format.watermark import Watermark
+from mosaik.storage.framework.open import open_engine_store
+from mosaik.storage.framework.store import EngineStore
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity, open_disk
 from tests.waiting import turns
 

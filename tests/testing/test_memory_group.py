@@ -11,8 +11,8 @@ import pytest
 
 from mosaik import Group, Machine, blocking, command
 from mosaik.blocking import loop
-from mosaik.groups.runtime.requests import session
 from mosaik.machines import Counter
+from mosaik.replica.requests import session
 from mosaik.testing import MemoryGroup
 from tests.platforms import needs_linux
 

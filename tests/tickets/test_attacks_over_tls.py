@@ -9,12 +9,12 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, Group, GroupKey
-from mosaik.groups.bonds import admission
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE
+from mosaik.replica.bonds import admission
 from mosaik.tickets import Expiration, Jwt, Ticket, TicketValidator
 from mosaik.tickets.validator import class_of, signature_of
 from tests.tickets.attacks import ATTACKS, Attack

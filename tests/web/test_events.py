@@ -16,8 +16,8 @@ from pydantic import BaseModel, SecretStr
 from mosaik import GroupKey, Machine, Table, command
 from mosaik.coordination import KV, Watch, watch
 from mosaik.errors import CodecError
-from mosaik.groups.key import shared_secret
 from mosaik.machines import KeyValue
+from mosaik.replica.identity.key import shared_secret
 from mosaik.testing import MemoryGroup
 from mosaik.web import server_sent_events
 from tests.client.member import KEY, member

@@ -24,14 +24,14 @@ from msgspec.msgpack import decode, encode
 
 from mosaik.admin.convert.old_formats import Inconvertible, old_key_count
 from mosaik.admin.convert.tags import convert_result
-from mosaik.groups.runtime.machine.keys.pages import PageStore
-from mosaik.groups.runtime.machine.keys.shares import SLICES, Limit
-from mosaik.groups.runtime.machine.keys.table import KeyTable
-from mosaik.groups.runtime.snapshots.contents import encode_rows
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.membership import KeyLimits
 from mosaik.primitives.session_header import NO_SCOPE, stamp_of
+from mosaik.replica.sessions.keys.pages import PageStore
+from mosaik.replica.sessions.keys.shares import SLICES, Limit
+from mosaik.replica.sessions.keys.table import KeyTable
+from mosaik.replica.snapshots.contents import encode_rows
 from mosaik.state_machine.values.result_codec import NO_OUTCOME
 
 #: Where the hash of the key ends in a session header.

@@ -32,8 +32,6 @@ from mosaik.admin.convert.purges import convert_purge_step
 from mosaik.admin.convert.rows import RowConverter
 from mosaik.admin.convert.spec import convert_spec
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.groups.runtime.machine.idempotency import limits_after
-from mosaik.groups.runtime.snapshots.contents import LAYOUT
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -41,6 +39,8 @@ from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, Sn
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import has_key, split_effects, with_effects
+from mosaik.replica.sessions.idempotency import limits_after
+from mosaik.replica.snapshots.contents import LAYOUT
 from mosaik.storage.backup.format import LogHeader, start_at_snapshot
 from mosaik.storage.snapshots.format import Encoder, Header
 

@@ -23,13 +23,13 @@ from mosaik.admin.restore import warn_if_unencrypted
 from mosaik.admin.snapshots import run_blocking
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageMismatch
-from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import Configuration
+from mosaik.replica.apply.applier import AnyMachine
 from mosaik.storage.backup.file import backup_path, require_new, write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
 from mosaik.storage.backup.point import Moment

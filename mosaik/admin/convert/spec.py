@@ -7,9 +7,9 @@ from mosaik.admin.convert.description import describe_unchanged
 from mosaik.admin.convert.old_formats import Inconvertible, OldSpec, read_contents
 from mosaik.admin.convert.tags import with_new_tags
 from mosaik.admin.convert.times import Times
-from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.machine_spec import MAX_SPEC_BYTES, MachineSpec, has_room
+from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.schema.calls.tree import Tree
 from mosaik.schema.contents import SpecContents
 from mosaik.schema.spec import with_contents

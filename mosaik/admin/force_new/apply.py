@@ -40,10 +40,15 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backup.format import intact_header, replace_by_snapshot, truncate_header
+from mosaik.storage.framework.maintenance import (
+    inspect_log,
+    list_groups,
+    reset_log,
+    start_new_cluster,
+)
+from mosaik.storage.framework.state import log_id_of
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import inspect_log, list_groups, reset_log, start_new_cluster
-from mosaik.storage.store.state import log_id_of
-from mosaik.storage.store.store import EngineStore
 
 
 def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:

@@ -15,9 +15,9 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.position import Cursor
-from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.format.watermark import Watermark
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.store import EngineStore
 
 
 class SavedState(NamedTuple):

@@ -48,8 +48,8 @@ from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.errors import ConfigError, SnapshotUnavailable
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
-from mosaik.storage.store.batch import STORE_ID_SIZE
-from mosaik.storage.store.state import term_at
+from mosaik.storage.framework.batch import STORE_ID_SIZE
+from mosaik.storage.framework.state import term_at
 
 _VERSION: Final = 3
 #: The maximum size of a plan file, in bytes.

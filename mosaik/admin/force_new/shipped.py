@@ -14,8 +14,8 @@ from mosaik.errors import ConfigError, MosaikError
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries
-from mosaik.storage.backup.continuous.bucket import Bucket, open_bucket
-from mosaik.storage.backup.continuous.names import BackupObject, Chain
+from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
+from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.backup.format import LogHeader
 
 

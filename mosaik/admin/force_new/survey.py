@@ -22,16 +22,16 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor
 from mosaik.storage.backup.format import SNAPSHOT_ERRORS, LogHeader, intact_header
-from mosaik.storage.offline import open_offline
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.maintenance import (
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.maintenance import (
     InspectedLog,
     inspect_log,
     list_groups,
     scan_inspected_log,
 )
-from mosaik.storage.store.state import LogState
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.state import LogState
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.offline import open_offline
 from mosaik.storage.url import StorageURL
 
 Text = Annotated[str, msgspec.Meta(max_length=8192)]

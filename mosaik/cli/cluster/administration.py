@@ -34,10 +34,10 @@ from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
-from mosaik.groups.config import SETTINGS
-from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
-from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.primitives.encryption import Keys, read_keys, using_keys
+from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
+from mosaik.replica.identity.config import SETTINGS
+from mosaik.services.status import GroupReport, SnapshotReport
 
 
 @click.group()

@@ -11,9 +11,9 @@ from mosaik.cli.options import config_option, group_access_option, json_option, 
 from mosaik.cli.output import print_result
 from mosaik.client.operator import Operator
 from mosaik.config import DEFAULT_GROUP, Config
-from mosaik.groups.credential import Credential
-from mosaik.groups.key import GroupKey
 from mosaik.primitives.access import ROLES, Role
+from mosaik.replica.identity.credential import Credential
+from mosaik.replica.identity.key import GroupKey
 from mosaik.state_machine.protocol.state_machine import internals_of
 
 

@@ -16,10 +16,10 @@ from mosaik.cli.output import (
     progress_bar,
 )
 from mosaik.client.operator import Operator
-from mosaik.groups.runtime.backup_reports import BackupPurgeReport, format_utc
-from mosaik.groups.runtime.machine.sweep_reports import describe_sweep
-from mosaik.groups.runtime.purge.progress import PurgeReport
-from mosaik.groups.runtime.purge.unfinished import is_awaited
+from mosaik.replica.apply.sweep_reports import describe_sweep
+from mosaik.services.backup.reports import BackupPurgeReport, format_utc
+from mosaik.services.purge.progress import PurgeReport
+from mosaik.services.purge.unfinished import is_awaited
 
 _CONSEQUENCES: Final = (
     "A purge keeps the current state. On every member, it destroys for good:",

@@ -22,10 +22,10 @@ from mosaik.cli.output import (
 )
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError
-from mosaik.groups.runtime.backup_reports import format_utc
-from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
-from mosaik.groups.status import GroupReport
-from mosaik.groups.status.problems import BACKGROUND_PROBLEMS
+from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
+from mosaik.services.backup.reports import format_utc
+from mosaik.services.status import GroupReport
+from mosaik.services.status.problems import BACKGROUND_PROBLEMS
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0

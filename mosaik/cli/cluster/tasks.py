@@ -11,7 +11,7 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import format_remote, format_table, print_result, printable
 from mosaik.client.operator import Operator
 from mosaik.errors import ConfigError, RemoteTraceback
-from mosaik.groups.runtime.machine.task_reports import TASK_STATES, TaskReport
+from mosaik.replica.apply.task_reports import TASK_STATES, TaskReport
 
 _HEADER: Final = ("ID", "TASK", "STATE", "DUE", "RUNS", "FAILURES", "LOST", "KEY", "QUEUE")
 _NAME_CHARS: Final = 40

@@ -19,8 +19,8 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.encoding.digest import short
-from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS
+from mosaik.replica.apply.applier import AnyMachine
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.backup.point import format_time
 

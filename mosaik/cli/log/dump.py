@@ -44,7 +44,7 @@ from mosaik.state.text import value_text
 from mosaik.state_machine.protocol.calls import name_of, preview, text_of
 from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.state_machine.values.stream import Reader, unpack
-from mosaik.storage.store.verify import Finding
+from mosaik.storage.framework.verify import Finding
 
 _PAYLOAD_CHARS: Final = 200
 _MAX_ROWS: Final = 20

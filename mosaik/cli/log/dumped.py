@@ -30,10 +30,10 @@ from mosaik.storage.backup.format import (
     read_runs,
     read_snapshot_chunks,
 )
+from mosaik.storage.framework.maintenance import inspect_log, list_groups
+from mosaik.storage.framework.verify import Finding
 from mosaik.storage.offline import open_offline
 from mosaik.storage.registry import list_backends
-from mosaik.storage.store.maintenance import inspect_log, list_groups
-from mosaik.storage.store.verify import Finding
 
 Item = Entry[Any] | Finding | PrunedRange
 #: Without a machine spec, a member of an enum is read as a record with one field.

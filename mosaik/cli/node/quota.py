@@ -30,8 +30,8 @@ from mosaik._util.loops import run_in_thread
 from mosaik._util.pacing import Backoff
 from mosaik.errors import MosaikError
 from mosaik.groups import Group
-from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.machines.key_value.requests import KeyValueCommand, SetDefaultQuota
+from mosaik.replica.lifecycle import RunningGroup
 from mosaik.state_machine.protocol.state_machine import internals_of
 
 #: The memory for everything but the keys: the interpreter, the history, sessions and buffers.

@@ -21,9 +21,9 @@ from mosaik.cli.schema.check import (
 from mosaik.cli.schema.file import describe_machine, format_file, read_file
 from mosaik.client.operator import Operator, fetch_misfit, fetch_schema
 from mosaik.errors import ConfigError
-from mosaik.groups.runtime.machine.kind import MachineKind
-from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.primitives.machine_spec import machine_spec_codec
+from mosaik.replica.apply.kind import MachineKind
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.spec import with_defaults

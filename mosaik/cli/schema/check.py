@@ -6,17 +6,17 @@ from typing import Final
 
 from mosaik.cli.schema.defaults import ARGUMENTS, ATTRIBUTES, FIELDS, TASK_ARGUMENTS
 from mosaik.cli.schema.file import SchemaFile, describe_machine
-from mosaik.groups.runtime.machine.kind import MachineKind
-from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.primitives.machine_spec import MachineSpec, Schema
+from mosaik.replica.apply.kind import MachineKind
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
 from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals, needs_mark
+from mosaik.services.operations.recorded_schema import RecordedSchema
 
 #: What an edited default applies to.
 _SCOPES: Final = {

@@ -12,9 +12,9 @@ import msgspec
 
 from mosaik.cli.schema.defaults import describe_defaults
 from mosaik.errors import CodecError, ConfigError
-from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
 from mosaik.primitives.machine_spec import MachineSpec, MachineVersion
+from mosaik.replica.apply.kind import MachineKind
 from mosaik.schema.contents import SpecContents
 from mosaik.schema.model import Container, Schema, tag_of
 from mosaik.schema.spec import require_well_formed, with_contents

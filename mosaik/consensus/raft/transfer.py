@@ -4,7 +4,7 @@ The leader stops accepting commands, waits until the target's log matches its ow
 the target has not taken over within an election timeout, the leader resumes normal operation.
 
 A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or a
-bond with one of them forms or ends. The core only keeps that record, for `mosaik.groups.leadership`.
+bond with one of them forms or ends. The core only keeps that record, for `mosaik.services.leadership`.
 """
 
 from collections.abc import Mapping

@@ -43,7 +43,7 @@ from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
 
 if TYPE_CHECKING:
-    from mosaik.groups.runtime.machine.kind import MachineKind
+    from mosaik.replica.apply.kind import MachineKind
 
 _SIGNATURE: Final = Digest("mosaik.Machine")
 #: The members of `StateMachine` that would bypass the rows.

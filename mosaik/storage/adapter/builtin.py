@@ -24,12 +24,12 @@ from mosaik._system.fs import make_directory
 from mosaik.errors import ConfigError, StorageClosed, StorageMismatch, StorageUnavailable
 from mosaik.storage.adapter.engine import WINDOW
 from mosaik.storage.engine import Change, Engine, Location
+from mosaik.storage.framework.fork_safety import store_file_matcher
+from mosaik.storage.framework.format.metadata import STORE_KEY
+from mosaik.storage.framework.open import SidecarFiles, StoreLock
+from mosaik.storage.framework.ownership import ADAPTED_PREFIX
 from mosaik.storage.plugin import EnginePlugin, require_driver
 from mosaik.storage.protocol import METHODS, Batch, C_contra, Storage
-from mosaik.storage.store.fork_safety import store_file_matcher
-from mosaik.storage.store.format.metadata import STORE_KEY
-from mosaik.storage.store.open import SidecarFiles, StoreLock
-from mosaik.storage.store.ownership import ADAPTED_PREFIX
 from mosaik.storage.url import StorageURL, read_options
 
 _STATE_KEY: Final = ADAPTED_PREFIX + b"\xff" * 8

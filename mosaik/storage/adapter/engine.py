@@ -50,9 +50,9 @@ from mosaik.storage.adapter.commands import CommandSource
 from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
+from mosaik.storage.framework.format.metadata import MetadataCodec
+from mosaik.storage.framework.format.segments import segment_of_entry, split_segment
 from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of
-from mosaik.storage.store.format.metadata import MetadataCodec
-from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 from mosaik.storage.transient import is_transient
 
 #: The number of store indexes that one log owns.

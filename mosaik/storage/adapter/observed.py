@@ -24,9 +24,9 @@ from mosaik.storage.adapter.commands import CommandSource
 from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Engine
+from mosaik.storage.framework.fork_safety import close_engine, register_engine
+from mosaik.storage.framework.format.segments import split_segment
 from mosaik.storage.protocol import Batch
-from mosaik.storage.store.fork_safety import close_engine, register_engine
-from mosaik.storage.store.format.segments import split_segment
 
 _LAST_INDEX: Final = (1 << 63) - 1
 

@@ -8,7 +8,7 @@ application wrote as an instance can therefore be opened by the command line too
 The lock and the watermark depend only on the instance. If it has a ``path``, they are stored next
 to that path, and the lock is taken before the store is opened. Otherwise they are in the data
 directory, under a name that the store itself holds, and the store is treated like one on a database
-server (see `mosaik.storage.store.rollback`). A volatile store has neither.
+server (see `mosaik.storage.framework.rollback`). A volatile store has neither.
 """
 
 from __future__ import annotations
@@ -32,15 +32,20 @@ from mosaik.storage.adapter.engine import RemoteStorageEngine, StorageEngine
 from mosaik.storage.adapter.observed import ObservedEngine
 from mosaik.storage.adapter.thread import StoreMethodError
 from mosaik.storage.engine import INTERRUPTS, Layout, Probe
+from mosaik.storage.framework.deletion import Deletion, deletion_of_logs
+from mosaik.storage.framework.file_guard import EnginePlace
+from mosaik.storage.framework.fork_safety import store_file_matcher
+from mosaik.storage.framework.open import (
+    SidecarFiles,
+    StoreLock,
+    open_engine_store,
+    probe_missing_path,
+)
+from mosaik.storage.framework.ownership import read_owner
+from mosaik.storage.framework.pool import Store, share
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.plugin import Plugin, open_wrapped
 from mosaik.storage.protocol import AnyStorage, capabilities_of, path_of, require_storage
-from mosaik.storage.store.deletion import Deletion, deletion_of_logs
-from mosaik.storage.store.file_guard import EnginePlace
-from mosaik.storage.store.fork_safety import store_file_matcher
-from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
-from mosaik.storage.store.ownership import read_owner
-from mosaik.storage.store.pool import Store, share
-from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
 _PYTHON: Final = "python"

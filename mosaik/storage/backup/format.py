@@ -81,11 +81,11 @@ from mosaik.primitives.old_release import old_data_error
 from mosaik.primitives.position import Count
 from mosaik.storage.backup.point import Moment
 from mosaik.storage.contract import LogIdentity
+from mosaik.storage.framework.format.metadata import refuse_later_log_format
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.state import starts_from
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import Decoder
-from mosaik.storage.store.format.metadata import refuse_later_log_format
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.state import starts_from
 
 T = TypeVar("T")
 

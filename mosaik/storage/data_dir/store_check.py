@@ -54,11 +54,11 @@ from mosaik.storage.data_dir.manifest import (
 )
 from mosaik.storage.data_dir.unrestored import Unrestored
 from mosaik.storage.engine import Probe
+from mosaik.storage.framework.format.watermark import Watermark
+from mosaik.storage.framework.log import GroupLog, LogHost
+from mosaik.storage.framework.pool import Store
 from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
-from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.log import GroupLog, LogHost
-from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, is_memory_url
 
 _logger = logging.getLogger(__name__)

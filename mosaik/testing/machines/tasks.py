@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mosaik.errors import CodecError
-from mosaik.groups.runtime.machine.task_reports import TaskFilter
-from mosaik.groups.runtime.purge.progress import PurgeReport
-from mosaik.groups.runtime.tasks import check_cancel, check_filter, check_function, check_retry
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.tasks.commands import CancelTasks, RetryTasks
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.replica.apply.task_reports import TaskFilter
+from mosaik.services.operations.tasks import check_cancel, check_filter, check_function, check_retry
+from mosaik.services.purge.progress import PurgeReport
 
 
 class HarnessTask(NamedTuple):

@@ -23,9 +23,9 @@ from mosaik._system.processes import Signals
 from mosaik._util.loops import run_together
 from mosaik.client import Client
 from mosaik.errors import ConfigError
-from mosaik.groups.config import ConsensusConfig
-from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import PeerId
+from mosaik.replica.identity.config import ConsensusConfig
+from mosaik.replica.identity.key import GroupKey
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference

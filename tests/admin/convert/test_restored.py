@@ -24,10 +24,10 @@ from mosaik.errors import (
     Rejected,
     ResultUnavailable,
 )
-from mosaik.groups.runtime.machine.versions.deferral import Deferrals
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.machines.machine.sweeps import planning
+from mosaik.replica.apply.versions.deferral import Deferrals
 from mosaik.schema.spec import contents_of
 from tests.admin.convert.machines import (
     ALONE,

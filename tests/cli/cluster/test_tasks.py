@@ -6,11 +6,11 @@ import pytest
 
 from tests.cli.test_schema import Project
 from tests.cli.test_schema import project as project
-from tests.groups.runtime.post_office import BROKEN, PASSWORD, reset
-from tests.groups.runtime.test_tasks import counts, messages, post
+from tests.services.operations.post_office import BROKEN, PASSWORD, reset
+from tests.services.operations.test_tasks import counts, messages, post
 from tests.waiting import until
 
-OFFICE = "from tests.groups.runtime.post_office import Office as Shop"
+OFFICE = "from tests.services.operations.post_office import Office as Shop"
 SHOP = """
 from dataclasses import dataclass
 from typing import Literal

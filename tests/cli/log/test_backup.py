@@ -18,8 +18,8 @@ from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.backup.format import read_header
-from mosaik.storage.store.maintenance import reset_log
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.maintenance import reset_log
+from mosaik.storage.framework.store import EngineStore
 from mosaik.transport.identity import Identity
 from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import corrupt_entries, lose_last_segment, lose_log, make_store, run_json

@@ -105,7 +105,7 @@ def test_delete_lists_entries_and_asks(
 def test_interrupted_delete_of_corrupt_store_can_be_repeated(source: str, tmp_path: Path) -> None:
     (tmp_path / "sqlite.db").write_bytes(b"corrupt")
     delete = ["storage", "delete", source, "--yes"]
-    interrupt("mosaik.storage.store.deletion.sync_directory", delete)
+    interrupt("mosaik.storage.framework.deletion.sync_directory", delete)
     assert main(delete) == 0
     assert not [*tmp_path.iterdir()]
 

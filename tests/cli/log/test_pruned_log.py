@@ -24,8 +24,8 @@ from mosaik.storage import LogIdentity
 from mosaik.storage.backup import format as backup
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import LogHeader, read_header
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.store import EngineStore
 from mosaik.testing import read_log
 from tests.admin.test_copy_and_backup import HEADER, run_inline
 from tests.cli.pruned import CLUSTER_ID, LAST, TIME_MS, Node, spoil

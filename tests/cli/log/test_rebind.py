@@ -14,9 +14,9 @@ from mosaik.cli import main
 from mosaik.encoding.codec import Codec
 from mosaik.errors import StorageMismatch
 from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.entry import EntryKind, seal
+from mosaik.replica.identity.config import GroupConfig
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.retired_keys import KeyFloor

@@ -18,8 +18,8 @@ from mosaik.cli.node import run
 from mosaik.config import Config
 from mosaik.coordination import KV
 from mosaik.errors import ConfigError, DialError
-from mosaik.groups.runtime.changes import leave
 from mosaik.machines import Counter
+from mosaik.services.operations.changes import leave
 from mosaik.testing import free_ports
 from mosaik.testing.processes.process import Process
 from tests.client.member import member

@@ -12,7 +12,6 @@ from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
 from mosaik.errors import ConfigError
-from mosaik.groups.runtime.log.open import recover
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import (
@@ -21,6 +20,7 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
+from mosaik.replica.log.open import recover
 from mosaik.storage import open_storage
 from tests.cli.recover.survivors import append_corrupt_tail, contents, replica, survivor
 from tests.cli.stores import corrupt_entries

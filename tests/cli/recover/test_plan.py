@@ -34,9 +34,9 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sqlite.engine import SqliteEngine
+from mosaik.storage.framework.format.watermark import Watermark
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store.format.watermark import Watermark
-from mosaik.storage.store.store import EngineStore
 from tests.cli.recover.survivors import CLUSTER_ID, contents, replica, survivor, url_of
 from tests.cli.stores import corrupt_entries, run_json
 from tests.consensus.transcript import Transcript

@@ -8,8 +8,8 @@ import pytest
 
 from mosaik.admin.force_new.plan import RecoveryPlan, plan_from_bytes
 from mosaik.cli import main
-from mosaik.storage.backup.continuous.bucket import open_bucket
-from mosaik.storage.backup.continuous.run_format import RunHeader
+from mosaik.services.backup.bucket.bucket import open_bucket
+from mosaik.services.backup.bucket.run_format import RunHeader
 from tests.cli.recover.survivors import CLUSTER_ID, contents, survivor
 from tests.storage.support import identity
 

@@ -15,7 +15,7 @@ import pytest
 
 from bench.commits import install
 from bench.report import ROOT
-from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
+from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 
 #: The commit of the previous release, 0.13.0, which the clone must have.
 PREVIOUS: Final = "3ef6f40c1fe322a28f8fe121a067c33bf17eead6"

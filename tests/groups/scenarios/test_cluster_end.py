@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency, GroupKey
-from mosaik.groups.status.build import build_report
 from mosaik.machines import Counter
+from mosaik.services.status.build import build_report
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.runtime.log.test_storage_faults import Fault
 from tests.groups.test_group import close_all, join, settle
+from tests.replica.log.test_storage_faults import Fault
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")

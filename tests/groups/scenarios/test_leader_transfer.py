@@ -12,8 +12,8 @@ import pytest
 
 from mosaik.errors import GroupTerminated
 from mosaik.groups import Group, Observer
-from mosaik.groups.bonds.bond import Bond, BondEvent
 from mosaik.machines import Counter
+from mosaik.replica.bonds.bond import Bond, BondEvent
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import turns, until

@@ -11,13 +11,13 @@ import pytest_asyncio
 
 from mosaik import Group, SnapshotPolicy
 from mosaik.errors import Offline, QueryOffline
-from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests import forwarding, queue, reads
 from mosaik.machines import Counter
+from mosaik.replica.calls.results import Pending
+from mosaik.replica.requests import forwarding, queue, reads
 from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.engine import Change
 from tests.groups.fakes import KEY, FakeStore, World, fast
-from tests.groups.runtime.requests.pipeline_harness import PipelineHarness
+from tests.replica.requests.pipeline_harness import PipelineHarness
 from tests.waiting import until
 
 ONE, VALUE = Counter.Increment(1), Counter.Value()

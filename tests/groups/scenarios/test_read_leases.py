@@ -16,11 +16,11 @@ from mosaik.admin.restore import kept_settings
 from mosaik.cli.cluster.status import _lines
 from mosaik.consensus.raft import lease
 from mosaik.errors import ConfigError, QueryOffline
-from mosaik.groups.bonds.quiescence import Quiescence
-from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.machines import Counter
 from mosaik.primitives.membership import Configuration, GroupSettings
+from mosaik.replica.bonds.quiescence import Quiescence
+from mosaik.replica.calls.results import Pending
+from mosaik.replica.requests.reads import ReadQueue
 from tests.client.processes import Clients, with_clients
 from tests.coordination.cluster import Cluster
 from tests.groups.test_key_limits import joined

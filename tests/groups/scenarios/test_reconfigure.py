@@ -10,12 +10,12 @@ import pytest
 
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline, StorageMismatch
 from mosaik.groups import Group
-from mosaik.groups.bonds.connection import _Timing
 from mosaik.machines import Counter
+from mosaik.replica.bonds.connection import _Timing
 from tests.groups.fakes import KEY, World, fast
-from tests.groups.runtime.snapshots.harness import VALUE
-from tests.groups.runtime.snapshots.members import Members, count_and_prune
 from tests.internals import bonds_of
+from tests.replica.snapshots.harness import VALUE
+from tests.replica.snapshots.members import Members, count_and_prune
 from tests.waiting import until
 
 

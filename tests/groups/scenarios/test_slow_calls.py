@@ -22,13 +22,13 @@ from mosaik import (
 )
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import QueryOffline, TimeLimitExceeded
-from mosaik.groups.clients.connection import ClientConnection
-from mosaik.groups.clients.stalled import StalledQueries
-from mosaik.groups.runtime.requests.owner import Requests
-from mosaik.groups.runtime.requests.reads import ReadQueue
-from mosaik.groups.runtime.requests.scheduler import QueryScheduler
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication.leader.fairness import Fairness
+from mosaik.replica.requests.owner import Requests
+from mosaik.replica.requests.reads import ReadQueue
+from mosaik.replica.requests.scheduler import QueryScheduler
+from mosaik.services.server.connection import ClientConnection
+from mosaik.services.server.stalled import StalledQueries
 from mosaik.transport import MemoryHub
 from mosaik.transport.contract import CloseReason
 from tests.client.member import ALONE, KEY

@@ -15,11 +15,11 @@ from opentelemetry.sdk.trace import Span as SdkSpan
 
 from mosaik import CommandFailed, Rejected, blocking
 from mosaik._util.spans import MAX_CONTEXT, Span
-from mosaik.groups import tracing
-from mosaik.groups.tracing import TraceTable, offers_codec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.replication.leader import tip, trace_rows
 from mosaik.machines.machine.replication.leader.tracing import MAX_DEPTH
+from mosaik.replica.calls import tracing
+from mosaik.replica.calls.tracing import TraceTable, offers_codec
 from mosaik.testing import Cluster, ClusterNode
 from tests.groups.fakes import World
 from tests.groups.tracing.shop import EXPORTER, Row, Shop, finished, new_provider, paths, span

@@ -13,10 +13,10 @@ import pytest
 
 from mosaik import Digest, Group, Since, SnapshotPolicy
 from mosaik.errors import GroupTerminated
-from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import VersionRange
-from mosaik.groups.runtime.machine.versions import protocol
 from mosaik.machines import ApplyContext, StateMachine
+from mosaik.replica.apply.versions import protocol
+from mosaik.replica.bonds import handshake
+from mosaik.replica.bonds.versions import VersionRange
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.fakes import KEY, FakeNode, World, fast
 

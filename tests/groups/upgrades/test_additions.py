@@ -10,11 +10,11 @@ import pytest
 from mosaik.consensus.membership import bootstrap
 from mosaik.encoding.codec import PlainCodec
 from mosaik.errors import ConfigError, GroupMismatch, Offline, OutcomeUnknown, VersionNotInForce
-from mosaik.groups.runtime.machine.versions import activation
-from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_spec
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
+from mosaik.replica.apply.versions import activation
+from mosaik.replica.apply.versions.activation import Activation
 from mosaik.schema.spec import revision_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import (

@@ -16,7 +16,7 @@ from mosaik.errors import (
     GroupMismatch,
     VersionNotInForce,
 )
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess, Clients, with_clients
 from tests.coordination.cluster import Cluster

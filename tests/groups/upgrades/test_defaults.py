@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.pending_defaults import set_usage_flags
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.replication import spec_builder
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, release, version

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.primitives.ids import PeerId
+from mosaik.replica.apply.versions.rollout import Rollout
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Attribute, Container, Reference, Schema
 from mosaik.schema.spec import contents_of, require_well_formed, with_contents

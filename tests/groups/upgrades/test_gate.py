@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import Consistency
 from mosaik.errors import Offline, VersionNotInForce
-from mosaik.groups.runtime.machine.versions.activation import VersionGate
+from mosaik.replica.apply.versions.activation import VersionGate
 from tests.groups.upgrades.support import V1, V2, AddV2, Cents, Clear, Node, Nodes, Total
 from tests.waiting import until
 

@@ -9,13 +9,13 @@ import msgspec
 import pytest
 
 from mosaik.errors import CodecError, ConfigError, DuplicateKey, VersionNotInForce
-from mosaik.groups.status import build_report
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.stale_rows import StaleHeaders
 from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning
 from mosaik.machines.machine.views.elements import Elements
+from mosaik.services.status import build_report
 from mosaik.state.attributes import Attributes
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades import test_additions as group

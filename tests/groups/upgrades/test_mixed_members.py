@@ -11,16 +11,17 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.errors import CodecError, CommandFailed, Offline, OutcomeUnknown, VersionNotInForce
-from mosaik.groups import Reluctant, leadership
-from mosaik.groups.bonds.wire import Fit
-from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.groups.runtime.machine.versions.deferral import Deferrals
-from mosaik.groups.runtime.machine.versions.fitness import Fitness
-from mosaik.groups.runtime.port import CorePort
-from mosaik.groups.runtime.recorded_schema import find_misfit
-from mosaik.groups.runtime.requests.session import OwnSession
+from mosaik.groups import Reluctant
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.primitives.machine_spec import machine_spec_codec
+from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.replica.apply.versions.deferral import Deferrals
+from mosaik.replica.apply.versions.fitness import Fitness
+from mosaik.replica.bonds.wire import Fit
+from mosaik.replica.port import CorePort
+from mosaik.replica.requests.session import OwnSession
+from mosaik.services import leadership
+from mosaik.services.operations.recorded_schema import find_misfit
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
 from tests.groups.upgrades.support import Node, Nodes

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from mosaik import Digest, Operator
 from mosaik.admin.rebind import rebind_store
 from mosaik.errors import ConfigError, GroupMismatch, GroupTerminated, VersionNotInForce
-from mosaik.groups.bonds.quiescence import Quiescence
-from mosaik.groups.config import Observer
+from mosaik.replica.bonds.quiescence import Quiescence
+from mosaik.replica.identity.config import Observer
 from mosaik.schema.spec import call_defaults_of
-from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import V1, Node, Nodes
 from tests.groups.upgrades.test_additions import NOTED, OLD, STORE_NOTE, lead, read, revision, run
+from tests.replica.snapshots.harness import force_new_cluster, running
 from tests.waiting import until
 
 FIRST = release(method("refund"))

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mosaik.errors import VersionNotInForce
-from mosaik.groups.status import GroupReport
+from mosaik.services.status import GroupReport
 from tests.groups.upgrades.releases import Edit, attribute, field, release
 from tests.groups.upgrades.support import Node, Nodes
 from tests.waiting import until

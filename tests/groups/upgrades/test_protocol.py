@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.groups import Observer
-from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
-from mosaik.groups.runtime.machine.versions.activation import Activation
-from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
+from mosaik.replica.apply.versions.activation import Activation
+from mosaik.replica.apply.versions.protocol import GroupProtocol
+from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, speaking
 from tests.planting import Change, edits
 from tests.waiting import until

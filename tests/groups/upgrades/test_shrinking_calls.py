@@ -8,13 +8,13 @@ import pytest
 
 from mosaik import IdempotencyConflict
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.groups.clients.service import ClientService
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.evaluation import held_calls
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.replication.leader.tip import Tip
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.schema.calls import editor
 from mosaik.schema.calls.adapter import Adapter
+from mosaik.services.server.service import ClientService
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error
 from tests.groups.upgrades.test_calls import UNTIL_TIMER, assert_refused, rollout

@@ -9,8 +9,8 @@ import pytest
 
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import Offline, OutcomeUnknown
-from mosaik.groups.runtime.requests import queue
-from mosaik.groups.runtime.requests.session import OwnSession
+from mosaik.replica.requests import queue
+from mosaik.replica.requests.session import OwnSession
 from tests.groups.upgrades.test_calls import Rollout, rollout
 from tests.planting import Change, edits
 from tests.schema.calls.support import release

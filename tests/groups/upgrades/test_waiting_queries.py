@@ -10,9 +10,9 @@ import pytest
 from mosaik import Client, Consistency
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import QueryOffline, VersionNotInForce
-from mosaik.groups.runtime.machine.versions.deferral import Deferrals
-from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.machines.machine.replication.code import RowsCode
+from mosaik.replica.apply.versions.deferral import Deferrals
+from mosaik.replica.requests.reads import ReadQueue
 from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.releases import attribute, release
 from tests.groups.upgrades.support import Node, Nodes

@@ -9,13 +9,13 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.groups.bonds.quiescence import Quiescence
-from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.replica.bonds.quiescence import Quiescence
 from mosaik.testing import MachineHarness, assert_snapshot_equivalent
 from tests.coordination.cluster import Cluster, simulated
 from tests.planting import Change, edits, returns

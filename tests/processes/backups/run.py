@@ -22,8 +22,8 @@ from mosaik import Client, EncryptionKey, Network, Operator
 from mosaik._util.loops import run_together
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.run import Entries
-from mosaik.storage.backup.continuous.bucket import open_bucket
-from mosaik.storage.backup.continuous.coverage import Coverage
+from mosaik.services.backup.bucket.bucket import open_bucket
+from mosaik.services.backup.bucket.coverage import Coverage
 from mosaik.testing import Cluster
 from mosaik.testing.processes.node import ClusterNode
 from tests.processes.backups.machine import Ledger

@@ -23,10 +23,10 @@ from typing import Any, Final, TypeVar
 from bench.keys.meter import Entry, Meter
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError, Offline, OutcomeUnknown, ResultUnavailable, StorageError
-from mosaik.groups.status.reports import GroupReport
+from mosaik.services.status.reports import GroupReport
 from mosaik.testing import Cluster, ClusterNode
 from tests.docs.pages import ROOT
-from tests.groups.runtime.snapshots.paged_shop import flip_bits
+from tests.replica.snapshots.paged_shop import flip_bits
 
 T = TypeVar("T")
 

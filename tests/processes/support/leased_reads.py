@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any, Final
 from unittest.mock import patch
 
-from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.replica.calls.results import Pending
+from mosaik.replica.requests.owner import Requests
 
 ON_LEADER: Final = "leased reads, leader"
 ON_FOLLOWER: Final = "leased reads, follower"

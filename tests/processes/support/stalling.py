@@ -6,8 +6,8 @@ import time
 from typing import Any, Final
 
 from bench.stalls.watched import WatchedMap
-from mosaik.groups.runtime.machine import apply as applier
 from mosaik.machines import ApplyContext
+from mosaik.replica.apply import applier
 
 #: Seconds for which the planted bug blocks the loop, and the key that triggers it.
 BLOCKED: Final = 0.2

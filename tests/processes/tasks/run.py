@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from mosaik import Client, Operator
 from mosaik.errors import CommandFailed, Rejected
-from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.replica.apply.task_reports import TaskReport
 from mosaik.state_machine.protocol.calls import Query
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed
 from tests.processes.support.kills import FAST

@@ -4,7 +4,7 @@ import os
 from typing import Final
 from unittest.mock import patch
 
-from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.replica.requests.owner import Requests
 from tests.processes.support.suspension import allow_suspension
 
 #: The environment variable that names the bug.

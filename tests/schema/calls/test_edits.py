@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from mosaik.errors import CodecError
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.schema.calls.adapter import Adapter, Calls
 from mosaik.schema.calls.defaults import call_defaults, omissible_defaults
 from mosaik.schema.calls.editor import Lacking

@@ -14,10 +14,10 @@ from mosaik.client.calls import CallBatch
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import Lease
 from mosaik.coordination.target import Target
-from mosaik.groups.clients.wire import Kind, Replies
-from mosaik.groups.runtime.machine.replay.clock import LeaderClock
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.results import LeaseRecord
+from mosaik.replica.apply.replay.clock import LeaderClock
+from mosaik.services.server.wire import Kind, Replies
 from mosaik.state_machine.protocol.events import EventHistory, EventPage, EventRequest
 from mosaik.state_machine.protocol.state_machine import Timers
 from tests.simulation import NetworkQuality, Property, Scenario

@@ -7,10 +7,10 @@ from functools import partial
 
 import pytest
 
-from mosaik.groups.runtime.machine.keys.table import FirstUse, KeysAhead, KeyTable
-from mosaik.groups.runtime.machine.replay.repeats import RepeatFilter
-from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.replication.leader.tip import Tip
+from mosaik.replica.apply.replay.repeats import RepeatFilter
+from mosaik.replica.sessions.keys.table import FirstUse, KeysAhead, KeyTable
+from mosaik.replica.sessions.session_table import SessionTable
 from tests.planting import edits, returns
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug

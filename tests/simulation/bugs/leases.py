@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from mosaik.consensus.raft import lease
-from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.replica.requests.reads import ReadQueue
 from tests.planting import edits
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug

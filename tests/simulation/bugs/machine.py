@@ -10,10 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.consensus import Consensus, Submit
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.keys.table import KeyTable
-from mosaik.groups.runtime.machine.session_table import SessionImage
-from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -28,6 +24,10 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import EntryKind
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.versions.activation import VersionGate
+from mosaik.replica.sessions.keys.table import KeyTable
+from mosaik.replica.sessions.session_table import SessionImage
 from tests.planting import edits, returns, skips
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug, short_machine_run

@@ -11,23 +11,23 @@ import pytest
 
 from mosaik.consensus.effects import Persist
 from mosaik.errors import Offline
-from mosaik.groups.bonds.bond import Bond
-from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.group import Group
-from mosaik.groups.results import AppliedRange, Consistency, Pending
-from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
-from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.keys.table import KeyTable
-from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
-from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
-from mosaik.groups.runtime.requests.outcomes import InFlight
-from mosaik.groups.runtime.requests.owner import Requests
-from mosaik.groups.runtime.requests.reads import ReadQueue
-from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.replay.executor import ReplayExecutor
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.connection import SharedConnection
+from mosaik.replica.calls.results import AppliedRange, Consistency, Pending
+from mosaik.replica.driver import Driver
+from mosaik.replica.log.io import LogIO, WriteOutcome
+from mosaik.replica.log.repair_fetch import RepairFetcher
+from mosaik.replica.requests.outcomes import InFlight
+from mosaik.replica.requests.owner import Requests
+from mosaik.replica.requests.reads import ReadQueue
+from mosaik.replica.requests.request import Request
+from mosaik.replica.sessions.keys.table import KeyTable
+from mosaik.replica.sessions.session_table import CachedResult, SessionTable
 from tests.planting import returns
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug

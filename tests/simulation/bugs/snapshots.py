@@ -11,11 +11,11 @@ import msgspec
 import pytest
 
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.groups.runtime.machine.session_table import SessionImage, SessionTable
-from mosaik.groups.runtime.requests.outcomes import InFlight
-from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.replica.requests.outcomes import InFlight
+from mosaik.replica.sessions.session_table import SessionImage, SessionTable
+from mosaik.replica.snapshots.transfer import SnapshotTransfers
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from mosaik.storage.snapshots.stalls import StallWatch

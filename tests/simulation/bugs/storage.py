@@ -14,11 +14,11 @@ from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.run import Run, decode_run
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.store import catalog, crash_recovery
-from mosaik.storage.store import store as store_module
-from mosaik.storage.store.format import segments
-from mosaik.storage.store.format.metadata import LogMetadata, log_metadata_codec
-from mosaik.storage.store.state import LogSlot, LogState
+from mosaik.storage.framework import catalog, crash_recovery
+from mosaik.storage.framework import store as store_module
+from mosaik.storage.framework.format import segments
+from mosaik.storage.framework.format.metadata import LogMetadata, log_metadata_codec
+from mosaik.storage.framework.state import LogSlot, LogState
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug
 from tests.simulation.faults.injector import FaultInjector

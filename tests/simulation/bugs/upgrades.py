@@ -9,11 +9,6 @@ import msgspec
 import pytest
 
 from mosaik.consensus import View
-from mosaik.groups.bonds.wire import MachineInfo
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.session_table import SessionImage
-from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
-from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
@@ -23,6 +18,11 @@ from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.versions.activation import Activation, VersionGate
+from mosaik.replica.apply.versions.rollout import Rollout
+from mosaik.replica.bonds.wire import MachineInfo
+from mosaik.replica.sessions.session_table import SessionImage
 from tests.planting import edits, returns, skips
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug, short_machine_run

@@ -8,8 +8,8 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from mosaik.groups.witness import WitnessPublisher, WitnessReader
 from mosaik.primitives.testimony import Testimony
+from mosaik.replica.witness import WitnessPublisher, WitnessReader
 from tests.planting import edits, replaces
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug

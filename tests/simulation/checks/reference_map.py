@@ -9,14 +9,14 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.groups.runtime.machine.idempotency import SESSION_MS, limits_after
-from mosaik.groups.runtime.machine.purge_state import Begin, step_codec
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
+from mosaik.replica.sessions.idempotency import SESSION_MS, limits_after
+from mosaik.replica.sessions.purge_state import Begin, step_codec
 from tests.simulation.checks.reference_keys import Decision, ReferenceKeys, Verdict
 from tests.simulation.checks.versions import newest_spec
 

@@ -8,7 +8,7 @@ from mosaik.consensus import RecoveredState
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
-from mosaik.storage.store.log import GroupLog
+from mosaik.storage.framework.log import GroupLog
 from tests.simulation.checks.violation import Property, Violation
 
 __all__ = ["PlainStore"]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from mosaik.groups.runtime.log.io import WRITE_STALL_TIMEOUT
+from mosaik.replica.log.io import WRITE_STALL_TIMEOUT
 from tests.simulation.checks import Property
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World

@@ -16,8 +16,8 @@ from typing import Any, Final
 import pytest
 
 from mosaik.cli import output
-from mosaik.groups.results import Pending
-from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.replica.calls.results import Pending
+from mosaik.replica.requests.reads import ReadQueue
 from tests.simulation import Property, Scenario, run_seed
 from tests.simulation.cli import main
 from tests.simulation.runner import scenario_for_seed

@@ -12,7 +12,7 @@ from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core
 from mosaik.errors import ClusterLost, GroupTerminated, MosaikError
 from mosaik.groups import Group
-from mosaik.groups.bonds.bond import Bonds
+from mosaik.replica.bonds.bond import Bonds
 from tests.simulation import Property, liveness, run_seed
 from tests.simulation.runner import scenario_for_seed
 from tests.simulation.world.node import SimNode

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from mosaik.errors import DialError, StorageFull, StorageUnavailable
-from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.primitives.ids import PeerId
+from mosaik.replica.bonds.wire import PROTOCOL as BONDS
 from mosaik.storage.engine import Change
 from mosaik.transport.contract import Link
 from tests.simulation.scenario import NetworkQuality

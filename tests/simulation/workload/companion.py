@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from mosaik.errors import ProtocolViolation
 from mosaik.groups import ConsensusConfig, GroupConfig, GroupKey
-from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable
-from mosaik.groups.bonds.interface import BondTermination
-from mosaik.groups.bonds.mesh import Mesh
-from mosaik.groups.bonds.schemas import SchemaCheck
-from mosaik.groups.bonds.wire import RepairRequest, RepairResponse
 from mosaik.machines import NoOp
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.replica.bonds.bond import Bond, BondEvent, BondTable
+from mosaik.replica.bonds.interface import BondTermination
+from mosaik.replica.bonds.mesh import Mesh
+from mosaik.replica.bonds.schemas import SchemaCheck
+from mosaik.replica.bonds.wire import RepairRequest, RepairResponse
 from tests.simulation.checks import Property
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.patches import FRAGMENT

@@ -22,10 +22,10 @@ from mosaik.errors import (
     TooManyKeys,
 )
 from mosaik.groups import Group
-from mosaik.groups.runtime.machine.purge_state import Begin
 from mosaik.machines import Map
 from mosaik.primitives.idempotency_key import hash_key
 from mosaik.primitives.session_header import KEY_SIZE
+from mosaik.replica.sessions.purge_state import Begin
 from tests.simulation.checks.keys import GONE_APPLIED, GONE_REJECTED, KeyedReply
 from tests.simulation.checks.reference_keys import Verdict
 from tests.simulation.checks.reference_map import REJECTED_KEY, ReferenceMap

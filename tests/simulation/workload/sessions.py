@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.errors import MosaikError, VersionNotInForce
 from mosaik.groups import Group
-from mosaik.groups.runtime.machine.idempotency import SESSION_MS
 from mosaik.primitives.position import Applied
+from mosaik.replica.sessions.idempotency import SESSION_MS
 from tests.simulation.scenario import KEY_PERIODS
 from tests.simulation.workload.clients import ClientRequest, Clients
 from tests.simulation.workload.pending_calls import PendingCalls

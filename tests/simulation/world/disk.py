@@ -28,7 +28,7 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change
-from mosaik.storage.store.format.metadata import STORE_KEY
+from mosaik.storage.framework.format.metadata import STORE_KEY
 from tests.simulation.checks import PlainStore
 
 __all__ = [

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from mosaik.errors import IdempotencyConflict
-from mosaik.groups.runtime.machine.idempotency import KeysFull
-from mosaik.groups.runtime.machine.keys import results, table
-from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
 from mosaik.primitives.session_header import SessionHeader
+from mosaik.replica.sessions.idempotency import KeysFull
+from mosaik.replica.sessions.keys import results, table
+from mosaik.replica.sessions.session_table import CachedResult, SessionTable, Skipped
 from mosaik.state_machine.values.result_codec import NO_ERROR, NO_RESULT, UnavailableResult
 from tests.simulation.checks.keys import GONE_APPLIED, GONE_REJECTED
 from tests.simulation.checks.reference_keys import Verdict

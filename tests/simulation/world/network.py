@@ -17,8 +17,8 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from mosaik.errors import DialError
-from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.replica.bonds.wire import PROTOCOL as BONDS
 from mosaik.transport import multiplex
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.link import BaseLink

@@ -16,16 +16,16 @@ from mosaik.discovery.discovery import DiscoveryService
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
 from mosaik.errors import ApplyError, GroupMismatch, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups, SnapshotPolicy
-from mosaik.groups.bonds.wire import PROTOCOL as BONDS
-from mosaik.groups.config import Observer
-from mosaik.groups.key_uses import KeyUses
-from mosaik.groups.witness import WitnessFiles
 from mosaik.machines import Map, NoOp, StateMachine
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
+from mosaik.replica.bonds.wire import PROTOCOL as BONDS
+from mosaik.replica.identity.config import Observer
+from mosaik.replica.identity.key_uses import KeyUses
+from mosaik.replica.witness import WitnessFiles
 from mosaik.storage import writer
 from mosaik.transport.contract import CloseReason, Link
 from tests.simulation.checks import MonitoredNode, PlainStore, Property

@@ -13,17 +13,17 @@ from msgspec.structs import replace
 
 from mosaik.consensus import Position
 from mosaik.errors import CodecError
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.columns import Commands
-from mosaik.groups.runtime.machine.host import MachineHost
-from mosaik.groups.runtime.machine.purge_state import PurgeState
-from mosaik.groups.runtime.machine.session_table import Session, SessionTable
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.leader import evaluator, tip
 from mosaik.machines.machine.rows.store import Rows
-from tests.groups.runtime.machine.keys.support import replicated
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.columns import Commands
+from mosaik.replica.apply.host import MachineHost
+from mosaik.replica.sessions.purge_state import PurgeState
+from mosaik.replica.sessions.session_table import Session, SessionTable
+from tests.replica.sessions.keys.support import replicated
 from tests.simulation.checks import MonitoredNode, Property
 from tests.simulation.checks.reference_office import FIRST_RETRY_MS, MAX_RETRY_MS
 from tests.simulation.checks.release import Release

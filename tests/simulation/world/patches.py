@@ -20,16 +20,16 @@ from mosaik._util.gil import LockSharer
 from mosaik.client import router
 from mosaik.consensus import Consensus
 from mosaik.coordination import lock
-from mosaik.groups.bonds import quiescence
-from mosaik.groups.clients import lanes
-from mosaik.groups.runtime import lifecycle
-from mosaik.groups.runtime.log import open as log_open
-from mosaik.groups.runtime.snapshots import download
+from mosaik.replica import lifecycle
+from mosaik.replica.bonds import quiescence
+from mosaik.replica.log import open as log_open
+from mosaik.replica.snapshots import download
+from mosaik.services.server import lanes
 from mosaik.state_machine.protocol import error_site
 from mosaik.storage import writer
-from mosaik.storage.store.format import watermark
-from mosaik.storage.store.pool import Store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.format import watermark
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
 from mosaik.transport import multiplex
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.key_monitor import key_patches

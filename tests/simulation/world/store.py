@@ -9,11 +9,11 @@ from mosaik.errors import CorruptEntry, MosaikError, StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Engine
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.open import translate_open_errors
-from mosaik.storage.store.ownership import claim
-from mosaik.storage.store.state import LogSlot
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.open import translate_open_errors
+from mosaik.storage.framework.ownership import claim
+from mosaik.storage.framework.state import LogSlot
+from mosaik.storage.framework.store import EngineStore
 from tests.simulation.checks import MonitoredNode, PlainStore, Property, monitor
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.disk import SimDisk, SimEngine

@@ -25,8 +25,8 @@ from mosaik.consensus import (
 from mosaik.consensus.parameters import Parameters
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.testimony import Testimony
-from mosaik.storage.store.pool import Store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
 from tests.simulation.checks import Property, monitor
 from tests.simulation.checks.read_lease import check_lease
 from tests.simulation.scenario import Scenario

@@ -31,8 +31,8 @@ from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.records import FROZEN_DICTS
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines import register_type
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.state_machine.values.shapes import shape_of
 from mosaik.testing import MachineHarness, check_machine
 from tests.client.member import member

@@ -22,7 +22,7 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.groups.runtime.machine.kind_choice import kind_of
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness

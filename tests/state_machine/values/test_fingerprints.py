@@ -9,9 +9,9 @@ from typing import Annotated, Any, Final
 import pytest
 
 from mosaik import Machine, Retired, command
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.primitives.session_header import NO_SCOPE
+from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.schema.calls.tree import Trees
 from tests.state_machine.values.bookings import BERLIN, COMMANDS, OFFSET, REPEATED, Calendar, Slot
 

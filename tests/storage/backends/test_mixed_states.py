@@ -12,8 +12,8 @@ from mosaik.errors import CorruptEntry, StorageUnavailable, UnexpectedStore
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.backends.sqlite import engine as sqlite
 from mosaik.storage.backends.sqlite import preflight
-from mosaik.storage.store.erase import erase_pruned
-from mosaik.storage.store.format.segments import _head
+from mosaik.storage.framework.erase import erase_pruned
+from mosaik.storage.framework.format.segments import _head
 from tests.platforms import needs_posix
 from tests.storage.stores import require
 from tests.storage.support import PEER, entries, identity

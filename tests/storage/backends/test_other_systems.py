@@ -12,8 +12,8 @@ from mosaik.errors import StorageFull, StorageUnavailable
 from mosaik.storage import Capability, Change, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine, LmdbOptions
 from mosaik.storage.backends.sqlite import engine as sqlite
+from mosaik.storage.framework.format import sync_failure
 from mosaik.storage.guarantees import WITHOUT_SYNC
-from mosaik.storage.store.format import sync_failure
 from tests.platforms import needs_posix
 from tests.storage.backends.engines import LOG
 from tests.storage.support import PEER

@@ -20,8 +20,8 @@ from mosaik.errors import CorruptEntry, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
 from mosaik.storage.backends.sqlite.wal import SavedWal
+from mosaik.storage.framework import crash_recovery
 from mosaik.storage.registry import open_existing
-from mosaik.storage.store import crash_recovery
 from tests.storage.stores import ROOT, child, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
 

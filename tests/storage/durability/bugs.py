@@ -48,7 +48,7 @@ def _syncs_nothing(*_: object) -> None:
 def _forgets_directories(name: str, _: Path) -> None:
     """Sync files, but not their directories."""
     from mosaik._system import fs
-    from mosaik.storage.store.format import watermark
+    from mosaik.storage.framework.format import watermark
 
     modules: list[Any] = [fs, watermark]
     if name == "sqlite":

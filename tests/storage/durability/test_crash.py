@@ -24,7 +24,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import Change
 from mosaik.storage.backends.memory.engine import MemoryEngine
-from mosaik.storage.store.format import segments
+from mosaik.storage.framework.format import segments
 from tests.storage.support import (
     Disk,
     DiskEngine,

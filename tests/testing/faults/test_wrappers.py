@@ -29,8 +29,8 @@ from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, Engine, GroupLog, Writer, list_backends, open_storage
-from mosaik.storage.store.pool import Store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
 from mosaik.testing import NodeDisk
 from mosaik.testing.storage import (
     BackendUnderTest,
@@ -41,8 +41,8 @@ from mosaik.testing.storage import (
 )
 from mosaik.testing.storage.registry import Guarantee
 from tests.groups.fakes import KEY, World, fast
-from tests.groups.runtime.log.test_durable import join
 from tests.groups.test_group import close_all, settle
+from tests.replica.log.test_durable import join
 from tests.storage.support import PEER, entries, identity
 
 

@@ -28,7 +28,7 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBat
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, Store, Writer
-from mosaik.storage.store.format import metadata
+from mosaik.storage.framework.format import metadata
 from mosaik.testing.storage.backend import PEER
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext

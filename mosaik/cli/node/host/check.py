@@ -9,10 +9,10 @@ from mosaik.client.operator import Operator, find_groups
 from mosaik.client.settings import read_settings
 from mosaik.config import Config
 from mosaik.errors import ConfigError, GroupMismatch, MosaikError
-from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.groups.status.reports import GroupReport
 from mosaik.primitives.encryption import read_keys
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.schema.change import describe_refusals
+from mosaik.services.status.reports import GroupReport
 
 
 async def check_successor(config: Config, *, may_lose_data: bool) -> None:

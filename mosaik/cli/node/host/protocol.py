@@ -24,7 +24,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
         arguments: The settings that override the file.
         reloads: Whether each edit is deployed.
         is_successor: Whether another member still runs. This one then checks its code, and waits.
-        witness_files: The directory that the members share with the command; see `mosaik.groups.witness`.
+        witness_files: The directory that the members share with the command; see `mosaik.replica.witness`.
     """
 
     directory: str

@@ -4,12 +4,12 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from mosaik.groups.runtime.machine.versions.code import FoundMisfit
 from mosaik.machines.machine.cells import find_header
 from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.replica.apply.versions.code import FoundMisfit
 
 
 class MisfitSearch:

@@ -6,13 +6,6 @@ from typing import Final
 
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import ConfigError
-from mosaik.groups.runtime.machine.task_reports import (
-    TaskCounts,
-    TaskFilter,
-    TaskFunctionReport,
-    TaskHealth,
-    TaskReport,
-)
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.rows.store import MAX_SCHEDULED_BYTES
 from mosaik.machines.machine.tasks.commands import (
@@ -24,6 +17,13 @@ from mosaik.machines.machine.tasks.commands import (
     RetryTasks,
 )
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
+from mosaik.replica.apply.task_reports import (
+    TaskCounts,
+    TaskFilter,
+    TaskFunctionReport,
+    TaskHealth,
+    TaskReport,
+)
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The most failed tasks, and the most running ones, that a status decodes. It is built on the event loop.

@@ -14,9 +14,6 @@ from msgspec import DecodeError
 from msgspec.structs import replace
 
 from mosaik.errors import GroupMismatch
-from mosaik.groups.bonds.versions import SUPPORTED
-from mosaik.groups.runtime.machine.apply import AnyMachine
-from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines.machine.checks.search import MisfitSearch
 from mosaik.machines.machine.declarations.row_schema import bind
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
@@ -29,6 +26,9 @@ from mosaik.machines.machine.replication.default_edits import default_flaw, edit
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.machines.machine.sweeps.store import SweepKind, sweeps_in
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.applier import AnyMachine
+from mosaik.replica.apply.versions.code import MachineCode
+from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.retired import recorded_calls, recorded_trees
 from mosaik.schema.change import (

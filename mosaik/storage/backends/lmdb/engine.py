@@ -67,11 +67,11 @@ from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.saved_copy import rename_synced
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
+from mosaik.storage.framework.file_guard import copy_engine
+from mosaik.storage.framework.fork_safety import register_engine
+from mosaik.storage.framework.open import unavailable
 from mosaik.storage.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.store.file_guard import copy_engine
-from mosaik.storage.store.fork_safety import register_engine
-from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
 
 if TYPE_CHECKING:

@@ -69,9 +69,9 @@ from mosaik.storage.backends.rocksdb.preflight import (
 )
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
+from mosaik.storage.framework.open import unavailable
 from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
 
 T = TypeVar("T")

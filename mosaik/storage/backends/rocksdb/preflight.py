@@ -45,7 +45,7 @@ from mosaik._system.syncs import sync_file
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
 from mosaik.storage.backends.saved_copy import SavedDirectory, rename_synced
-from mosaik.storage.store.file_guard import LATER_SUFFIX
+from mosaik.storage.framework.file_guard import LATER_SUFFIX
 
 _logger = logging.getLogger(__name__)
 

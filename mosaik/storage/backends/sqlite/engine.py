@@ -48,9 +48,9 @@ from mosaik.storage.backends.sqlite.preflight import mismatched, require_matchin
 from mosaik.storage.backends.sqlite.wal import SavedWal, require_database
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Layout, Location
+from mosaik.storage.framework.open import unavailable
 from mosaik.storage.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.store.open import unavailable
 
 #: In bytes. Large segments are about 10% cheaper to write than with SQLite's default of 4096.
 _PAGE_SIZE: Final = 8192

@@ -34,15 +34,15 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.encryption import keys_in_use, require_key
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.saved_copy import copy_synced
-from mosaik.storage.store.format.encrypted import decrypt_meta, decrypt_segment
-from mosaik.storage.store.format.metadata import (
+from mosaik.storage.framework.format.encrypted import decrypt_meta, decrypt_segment
+from mosaik.storage.framework.format.metadata import (
     STORE_KEY,
     LogMetadata,
     log_metadata_codec,
     store_metadata_codec,
 )
-from mosaik.storage.store.format.segments import is_valid_segment
-from mosaik.storage.store.format.watermark import Mark, Watermark
+from mosaik.storage.framework.format.segments import is_valid_segment
+from mosaik.storage.framework.format.watermark import Mark, Watermark
 
 _logger = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage import GroupLog
-from mosaik.storage.store.erase import erase_pruned
+from mosaik.storage.framework.erase import erase_pruned
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation

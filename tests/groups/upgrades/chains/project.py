@@ -16,7 +16,7 @@ from mosaik import Rejected
 from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import SchemaFile, describe_machine, format_file
 from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
-from mosaik.groups.runtime.machine.kind_choice import kind_of
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.schema.change import SchemaChange, Verdict
 from tests.groups.upgrades.chains.application import Application
 from tests.groups.upgrades.chains.editor import Editor

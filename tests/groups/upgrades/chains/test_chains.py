@@ -11,7 +11,6 @@ from typing import Final
 
 import pytest
 
-from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
@@ -19,6 +18,7 @@ from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.spec_builder import _without_unused
+from mosaik.replica.apply.versions.activation import Activation
 from mosaik.schema.compare import _Comparison
 from mosaik.schema.verdicts import judge
 from tests.groups.upgrades.chains.chain import run_chain

@@ -13,12 +13,6 @@ import pytest
 from mosaik import ConsensusConfig, Local, Machine, MosaikError, Rejected, command, query
 from mosaik.consensus import Accepted, Position, Refused
 from mosaik.errors import CodecError
-from mosaik.groups.encoded_result import EncodedResult
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.keys.table import KeyTable
-from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
-from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.replication.executor import EffectsExecutor
@@ -29,6 +23,12 @@ from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.session_header import SessionId, stamp, with_effects
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.replica.calls.encoded_result import EncodedResult
+from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.replica.sessions.keys.table import KeyTable
+from mosaik.replica.sessions.session_table import CachedResult, SessionTable
 from mosaik.storage.page_file import UnreadablePage
 from tests.planting import Change, edits, returns, skips
 from tests.waiting import turns

@@ -23,11 +23,11 @@ from mosaik.machines.machine.tasks.commands import (
 from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore, _index_rows
 from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.testing import MachineHarness
-from tests.groups.runtime.machine.test_failures import problems_of
 from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office, tick
 from tests.machines.machine.tasks.test_lifecycle import Log
 from tests.planting import Change, edits, returns, skips
+from tests.replica.apply.test_failures import problems_of
 from tests.waiting import until
 
 #: What `Bank.settle` raises, one per call.

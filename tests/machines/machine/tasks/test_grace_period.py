@@ -8,9 +8,9 @@ import pytest
 
 from mosaik import Rejected, TaskRun
 from mosaik.errors import AdditionNotInForce
-from mosaik.groups import leadership
-from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from mosaik.replica.task_drain import TaskDrain
+from mosaik.services import leadership
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office
 from tests.machines.machine.tasks.test_failures import FAULTS, Bank

@@ -9,11 +9,11 @@ import pytest
 
 from mosaik import TaskRun, command, task
 from mosaik.errors import PurgeIncomplete
-from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.groups.runtime.purge.member import Purger
 from mosaik.machines.machine.replication.leader import worker as worker_module
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks import lifecycle
+from mosaik.replica.sessions.session_table import SessionTable
+from mosaik.services.purge.member import Purger
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office

@@ -10,11 +10,11 @@ import pytest
 
 from mosaik import Retry, TaskRun, command
 from mosaik.consensus.raft import transfer
-from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
+from mosaik.replica.bonds.quiescence import Quiescence
 from tests.groups.fakes import World
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, refuse

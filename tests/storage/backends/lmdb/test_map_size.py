@@ -12,7 +12,7 @@ import pytest
 from mosaik.errors import StorageFull
 from mosaik.storage import GroupLog, Store, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework.store import EngineStore
 from tests.storage.stores import require, url_of
 from tests.storage.support import PEER, entries, identity
 

@@ -51,7 +51,7 @@ async def test_group_ends_when_its_server_loses_an_applied_entry(
     monkeypatch: pytest.MonkeyPatch,
     loses_session: bool,
 ) -> None:
-    monkeypatch.setattr("mosaik.groups.runtime.lifecycle._OWNERSHIP_CHECK_INTERVAL", 1000.0)
+    monkeypatch.setattr("mosaik.replica.lifecycle._OWNERSHIP_CHECK_INTERVAL", 1000.0)
     node = Node(subject, tmp_path)
     async with Network("test", data_dir=tmp_path) as network:
         # The last command must outlast the reopening of the store.

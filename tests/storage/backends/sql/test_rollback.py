@@ -14,10 +14,10 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.mariadb import mariadb
+from mosaik.storage.framework import rollback
+from mosaik.storage.framework.format.watermark import Header, Watermark
+from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.offline import open_offline
-from mosaik.storage.store import rollback
-from mosaik.storage.store.format.watermark import Header, Watermark
-from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.url import StorageURL
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import entries, identity

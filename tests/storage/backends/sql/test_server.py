@@ -38,8 +38,8 @@ from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.storage.backends.sql.server import ServerEngine
 from mosaik.storage.backends.sql_tables import schema
-from mosaik.storage.store import pool
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework import pool
+from mosaik.storage.framework.store import EngineStore
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 from tests.storage.backends.sql_tables.test_schema import add_revision
 

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from mosaik.errors import GroupTerminated, StorageLocked
-from mosaik.groups.runtime import lifecycle
+from mosaik.replica import lifecycle
 from mosaik.storage import open_storage
-from mosaik.storage.store import pool
+from mosaik.storage.framework import pool
 from mosaik.testing import free_ports
-from tests.groups.runtime.snapshots.harness import ONE, running
-from tests.groups.runtime.test_passing_errors import until_retried
+from tests.replica.snapshots.harness import ONE, running
+from tests.replica.test_passing_errors import until_retried
 from tests.storage.support import PEER
 
 pytest.importorskip("sqlalchemy")

@@ -10,8 +10,8 @@ import pytest
 from mosaik.admin.force_new.plan import plan_from_bytes
 from mosaik.cli import main
 from mosaik.errors import CorruptEntry
-from mosaik.groups.runtime.log.open import recover
 from mosaik.primitives.membership import Replica
+from mosaik.replica.log.open import recover
 from mosaik.storage import open_storage
 from tests.cli.recover.survivors import replica, survivor
 from tests.storage.support import entries, identity

@@ -14,7 +14,7 @@ import pytest
 from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.storage import open_storage
 from mosaik.storage.engine import Change
-from mosaik.storage.store import pool
+from mosaik.storage.framework import pool
 from mosaik.testing.storage.backend import PEER
 from tests.processes.support.forking import descriptors
 from tests.storage.stores import ROOT

@@ -9,10 +9,10 @@ import pytest
 
 from mosaik import EncryptionKey, GroupTerminated, Network
 from mosaik.cli import main
-from mosaik.groups.bonds import bootstrap_guard
 from mosaik.machines import Counter
+from mosaik.replica.bonds import bootstrap_guard
 from mosaik.storage import StorageURL
-from mosaik.storage.store.format import metadata
+from mosaik.storage.framework.format import metadata
 from tests.storage.durability.restarts import OTHER_KEY, add, join, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")

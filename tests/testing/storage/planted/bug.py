@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.storage.store.batch import _BatchError
+from mosaik.storage.framework.batch import _BatchError
 from tests.planting import Bug, Patches, register
 
 #: A replacement function. It receives the original function, followed by the call's arguments.

@@ -11,9 +11,9 @@ from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import Change, LogIdentity
 from mosaik.storage.backends.memory.engine import MemoryEngine
-from mosaik.storage.store import store as store_module
-from mosaik.storage.store.state import LogSlot
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework import store as store_module
+from mosaik.storage.framework.state import LogSlot
+from mosaik.storage.framework.store import EngineStore
 
 from .bug import Original, caught_by
 

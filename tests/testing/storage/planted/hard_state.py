@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from mosaik.primitives.hard_state import HardState
 from mosaik.storage import Change
-from mosaik.storage.store import batch as planning
-from mosaik.storage.store.batch import _Draft
-from mosaik.storage.store.format.metadata import LogMetadata, MetadataCodec
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework import batch as planning
+from mosaik.storage.framework.batch import _Draft
+from mosaik.storage.framework.format.metadata import LogMetadata, MetadataCodec
+from mosaik.storage.framework.store import EngineStore
 
 from .bug import Original, caught_by, missing_check
 

@@ -12,14 +12,14 @@ from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.run import Run
 from mosaik.storage import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.storage.store import batch as planning
-from mosaik.storage.store import store as store_module
-from mosaik.storage.store.batch import _Draft
-from mosaik.storage.store.format.metadata import LogMetadata, MetadataCodec
-from mosaik.storage.store.format.segments import Segment
-from mosaik.storage.store.log import GroupLog
-from mosaik.storage.store.state import LogState
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework import batch as planning
+from mosaik.storage.framework import store as store_module
+from mosaik.storage.framework.batch import _Draft
+from mosaik.storage.framework.format.metadata import LogMetadata, MetadataCodec
+from mosaik.storage.framework.format.segments import Segment
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.state import LogState
+from mosaik.storage.framework.store import EngineStore
 
 from .bug import Original, caught_by, missing_check
 

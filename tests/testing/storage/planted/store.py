@@ -12,13 +12,13 @@ from mosaik.errors import StorageClosed, StorageFull
 from mosaik.storage import Change, LogIdentity, plugin
 from mosaik.storage.backends.lmdb.engine import LmdbEngine
 from mosaik.storage.backends.rocksdb.engine import Reclaimer, RocksdbEngine
-from mosaik.storage.store import catalog, ownership
-from mosaik.storage.store import store as store_module
-from mosaik.storage.store.format import metadata
-from mosaik.storage.store.format.metadata import MetadataCodec
-from mosaik.storage.store.format.watermark import Mark, Watermark
-from mosaik.storage.store.pool import Store
-from mosaik.storage.store.store import EngineStore
+from mosaik.storage.framework import catalog, ownership
+from mosaik.storage.framework import store as store_module
+from mosaik.storage.framework.format import metadata
+from mosaik.storage.framework.format.metadata import MetadataCodec
+from mosaik.storage.framework.format.watermark import Mark, Watermark
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
 
 from .bug import Original, caught_by
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from mosaik.errors import Offline
-from mosaik.groups.runtime.machine.kind import Propose
-from mosaik.groups.runtime.turns import Turns
+from mosaik.replica.apply.kind import Propose
+from mosaik.replica.turns import Turns
 
 #: Seconds between two rounds for the same cause.
 _RETRY_DELAY: Final = 0.1

@@ -25,7 +25,7 @@ entry is lost, the next leader runs the command again: it takes effect once, but
 
 **A failure leaves its idempotency key unused**, so a repeat runs again. It does use up its sequence number,
 so one call has one outcome. A *deferred* command uses up neither; see
-`mosaik.groups.runtime.machine.versions.deferral`.
+`mosaik.replica.apply.versions.deferral`.
 
 **Order.** Batches wait in one queue, and are accepted in parts of one slice each. If one cannot be
 appended, the whole queue is refused, so that nothing overtakes it. The senders then retry.
@@ -50,10 +50,6 @@ from typing import Final, NamedTuple
 
 from mosaik.consensus import Accepted, Position, Refused, View
 from mosaik.errors import ApplyError
-from mosaik.groups.config import ConsensusConfig
-from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Defer
-from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.fairness import Fairness
@@ -62,6 +58,10 @@ from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
 from mosaik.machines.machine.sweeps.store import count_sweeps
 from mosaik.primitives.entry import HEADER_SIZE, EntryKind
 from mosaik.primitives.machine_spec import machine_spec_codec
+from mosaik.replica.apply.applier import AnyMachine, Applier
+from mosaik.replica.apply.kind import Defer
+from mosaik.replica.calls.tracing import TraceTable
+from mosaik.replica.identity.config import ConsensusConfig
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.storage.page_file import UnreadablePage
 

@@ -1,7 +1,7 @@
 """Defer one caller's slow commands so that those of other callers can run. This affects speed only.
 
 The leader cannot reorder its queue, because a member sends the commands of all its clients in one order.
-But it can defer a command; see `mosaik.groups.runtime.machine.versions.deferral`. The session table then
+But it can defer a command; see `mosaik.replica.apply.versions.deferral`. The session table then
 skips the later commands of that session without running them, and their sender repeats them in order.
 
 So a session is deferred once its slow commands have taken `_TURN` seconds, if another caller is waiting. Its

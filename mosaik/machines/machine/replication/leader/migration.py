@@ -8,7 +8,6 @@ cluster, that entry repeats the version in force. See also `migration_parts`.
 from collections import deque
 
 from mosaik.consensus import Position
-from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -16,6 +15,7 @@ from mosaik.machines.machine.replication.migration_parts import encode_part
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.position import Cursor
+from mosaik.replica.apply.applier import Applier
 
 
 class Migration:

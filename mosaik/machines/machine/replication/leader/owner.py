@@ -12,10 +12,6 @@ from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit, View
 from mosaik.encoding.masking import masked_error
 from mosaik.errors import AdditionNotInForce
-from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Defer, Obstacle, Propose, Upgrade
-from mosaik.groups.runtime.machine.sweep_reports import SweepReport
-from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.alarm import Alarm
@@ -27,6 +23,10 @@ from mosaik.machines.machine.sweeps.store import find_sweep
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.applier import AnyMachine, Applier
+from mosaik.replica.apply.kind import Defer, Obstacle, Propose, Upgrade
+from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.replica.port import CorePort, Reply
 from mosaik.schema.calls.names import NO_NAME, name_in
 from mosaik.state_machine.protocol.calls import name_of
 

@@ -4,16 +4,16 @@ import asyncio
 import time
 from collections.abc import Iterator
 
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.kind import Obstacle
-from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_stop, describe_sweep
-from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import PERIOD_MS, SLICE_SECONDS
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind, sweeps_in
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.kind import Obstacle
+from mosaik.replica.apply.sweep_reports import SweepReport, describe_stop, describe_sweep
+from mosaik.replica.port import CorePort
 
 
 class Readiness:

@@ -9,13 +9,6 @@ from typing import Any, Final
 from mosaik.consensus import Position
 from mosaik.encoding.depth import is_too_deep
 from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, VersionNotInForce
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.columns import Commands
-from mosaik.groups.runtime.machine.executor import Executor
-from mosaik.groups.runtime.machine.kind import Defer, Hindrance
-from mosaik.groups.runtime.machine.versions.deferral import lacking_addition
-from mosaik.groups.runtime.turns import FAST
-from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import (
@@ -35,6 +28,13 @@ from mosaik.primitives.session_header import (
     with_effects,
     without_command,
 )
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.columns import Commands
+from mosaik.replica.apply.executor import Executor
+from mosaik.replica.apply.kind import Defer, Hindrance
+from mosaik.replica.apply.versions.deferral import lacking_addition
+from mosaik.replica.calls.tracing import TraceTable
+from mosaik.replica.turns import FAST
 from mosaik.schema.calls.limit import MAX_VALUES, CheckedCall
 from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.schema.change import RowDoesNotFit

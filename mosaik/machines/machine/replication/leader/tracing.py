@@ -1,4 +1,7 @@
-"""The spans of commands, timers and tasks at the leader. See `mosaik.groups.tracing` and `trace_rows`."""
+"""The spans of commands, timers and tasks at the leader.
+
+See `mosaik.replica.calls.tracing` and `trace_rows`.
+"""
 
 from collections.abc import Callable, Hashable
 from contextlib import suppress
@@ -8,7 +11,6 @@ from typing import Final
 import msgspec
 
 from mosaik._util.spans import Span
-from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import (
     TIMER_TRACES,
     FireTimer,
@@ -28,6 +30,7 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.machines.machine.tasks.lifecycle import find_run
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.replica.calls.tracing import TraceTable
 from mosaik.schema.calls.names import name_in
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.context import ApplyContext

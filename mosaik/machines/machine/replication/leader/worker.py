@@ -11,7 +11,7 @@ Under a lease, runs go on after this node's term. Nothing wakes the worker of a 
 runs with the rows after each renewal. If it is cut off, it cancels them before another leader repeats them.
 
 A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
-and the status names it. `mosaik.groups.runtime.task_drain` has the wait before a stop or a transfer.
+and the status names it. `mosaik.replica.task_drain` has the wait before a stop or a transfer.
 """
 
 import asyncio
@@ -28,10 +28,6 @@ from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus
 from mosaik.encoding.masking import masked_error
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown, Rejected
-from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.kind import Propose
-from mosaik.groups.runtime.port import CorePort, LeaderTerm
-from mosaik.groups.runtime.task_drain import HANDOVER_TIMEOUT
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.processes.pool import ProcessPool
@@ -59,6 +55,10 @@ from mosaik.machines.machine.tasks.store import (
     data_stamp,
     has_had_tasks,
 )
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.kind import Propose
+from mosaik.replica.port import CorePort, LeaderTerm
+from mosaik.replica.task_drain import HANDOVER_TIMEOUT
 
 log = logging.getLogger("mosaik.groups")
 

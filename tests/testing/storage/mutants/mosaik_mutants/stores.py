@@ -23,8 +23,8 @@ from mosaik.storage import (
     Store,
 )
 from mosaik.storage.engine import Location
-from mosaik.storage.store.format.segments import HEAD_SIZE, all_segments, expanded
-from mosaik.storage.store.open import SidecarFiles, open_engine_store
+from mosaik.storage.framework.format.segments import HEAD_SIZE, all_segments, expanded
+from mosaik.storage.framework.open import SidecarFiles, open_engine_store
 
 from .engines import DropsAfterCorruption, FallsBack, Trusts
 from .journal import JournalEngine, Options

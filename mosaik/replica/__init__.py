@@ -1,0 +1,26 @@
+"""What every member of a group must run: the consensus core, connected to a store, peers and a machine.
+
+Each entry imports only those below it.
+
+* `closing` ends a group gracefully.
+* `lifecycle` builds the parts, opens the store, reopens it after a failure, and shuts down.
+* `driver` steps the core and performs its effects.
+* `file_watch` checks the data directory, `fence` stops a member whose state differs, and `task_drain`
+  waits for running tasks.
+* `requests/` has the commands, queries and changes that callers wait for.
+* `snapshots/` takes, sends and restores snapshots, and has the log pruned.
+* `apply/` feeds committed entries to the state machine.
+* `service` is all that a replica knows of `mosaik.services`.
+* `port` is how the parts see the core and send it inputs.
+* `log/` opens, writes and repairs the log.
+* `state` holds what handles can observe, and `rotation` retires old group keys.
+* `telemetry/` has counters, events and limits for the status.
+* `bonds/` connects the members.
+* `sessions/` applies each command once.
+* `node` is what a replica needs of its `Network`, `witness` lets workers on a host confirm the leader, and
+  `turns` schedules the driver.
+* `identity/` and `calls/` have the types that clients need too.
+
+Everything here runs on the event loop. Only the store's blocking calls run on another thread.
+docs/explanation/architecture.md follows a command through these parts.
+"""

@@ -1,0 +1,180 @@
+"""`MachineHost`, the owner of the application's state machine and of all that depends on its state."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Any, Final, Protocol
+
+from mosaik.errors import GroupTerminated
+from mosaik.replica.apply.applier import AnyMachine, Applier
+from mosaik.replica.apply.idle_keys import IdleExpiry
+from mosaik.replica.apply.kind import Hindrance
+from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.replica.apply.versions.activation import Activation, VersionGate
+from mosaik.replica.apply.versions.deferral import Deferrals
+from mosaik.replica.apply.versions.fitness import Fitness
+from mosaik.replica.apply.watchers import Watchers
+from mosaik.replica.calls.results import Pending, Watch
+from mosaik.replica.port import CorePort
+from mosaik.replica.sessions.keys.table import KeyUsage
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.state_machine import internals_of
+
+
+class _Requests(Protocol):
+    """The members of `Requests` that the host uses."""
+
+    def execute(self, command: Any, payload: bytes | None = None) -> Pending[Any]: ...
+    def catch_up(self) -> Pending[int]: ...
+    def retry_queued(self) -> None: ...
+    def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None: ...
+    def on_restored(self, index: int) -> None: ...
+    def on_state_replaced(self) -> None: ...
+
+
+class _Snapshots(Protocol):
+    """The members of `SnapshotManager` that the host uses."""
+
+    is_restoring: bool
+
+    def on_applied(self) -> None: ...
+    def on_machine_reset(self) -> None: ...
+
+
+class MachineHost:
+    """The state machine with its applier, versions, watches and timers.
+
+    `Requests` and `SnapshotManager` are built on the host. Each registers itself here, and is then
+    told whenever the state changes.
+    """
+
+    requests: _Requests
+    snapshots: _Snapshots
+
+    def __init__(self, port: CorePort, machine: AnyMachine) -> None:
+        self._port = port
+        self._publisher = port.publisher
+        self.machine: Final = machine
+        self.kind: Final = kind_of(machine)
+        self.applier: Final = Applier(
+            self.kind,
+            port.config.group_id,
+            self._on_applied,
+            port.guarded,
+            port.activity.commands,
+            port.isolation,
+        )
+        self.gate: Final = VersionGate(port, machine, self.applier)
+        self.leader: Final = self.kind.join(
+            port, self.applier, self._propose, self._query_context, self._defer
+        )
+        self.activation: Final = Activation(port, self.applier, self.gate, self.leader)
+        self.fitness: Final = Fitness(port, self.applier)
+        self.deferrals: Final = Deferrals(
+            port, self.applier, self.leader, self.activation, self.fitness
+        )
+        self.gate.on_query_failed = self.deferrals.on_query_failed
+        self.watchers: Final = Watchers(machine, self._catch_up)
+        #: The number of revoked names, so that a revocation can be awaited.
+        self.revocations: Final = Watch(0)
+        self.authorize: Final = internals_of(machine).authorize
+        self.call_names: Final = internals_of(machine).call_names
+        self._loop: Final = asyncio.get_running_loop()
+        self._idle_expiry: Final = IdleExpiry(
+            port, self.applier, lambda payload: self.requests.execute(None, payload)
+        )
+        self._is_readable = True
+        #: Called when the `PurgeState` may have changed.
+        self.on_purge: Callable[[], None] = lambda: None
+        self.applier.sessions.on_purge = self._on_purge_step
+
+    def _on_purge_step(self, index: int) -> None:
+        history = internals_of(self.machine).event_history
+        if history is not None and self.applier.sessions.purge.index == index:
+            history.drop_before(history.revision + 1)
+        self.on_purge()
+
+    def _query_context(self) -> ApplyContext:
+        return self.applier.context_at(self._log_time())._replace(caller=self.gate.caller)
+
+    def _defer(self, hindrance: Hindrance, can_wait: bool) -> bool:
+        return self.deferrals.defer(hindrance, can_wait)
+
+    def _log_time(self) -> int:
+        core = self._port.core
+        return 0 if core is None else core.log_time(self._loop.time())
+
+    def key_usage(self) -> KeyUsage:
+        """Return what the idempotency keys that have not expired by now use of their limits."""
+        return self.applier.sessions.keys.usage(self._log_time())
+
+    def _catch_up(self) -> Pending[int]:
+        return self.requests.catch_up()
+
+    def _on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        if self._is_readable and not self.applier.is_prepared:
+            self._publish_readable()
+        self.requests.on_applied(first, term, results)
+        self.watchers.on_applied()
+        self.revocations.set(len(self.applier.sessions.access.revoked))
+        self.activation.on_applied(first)
+        self._publisher.on_applied(first + len(results) - 1, self.applier.version)
+        if not self._is_readable and self.applier.is_prepared:
+            self._publish_readable()
+        self.snapshots.on_applied()
+        self._idle_expiry.watch()
+        if (view := self._port.view) is not None and view.is_leader:
+            self.leader.on_applied()
+        self.requests.retry_queued()
+
+    def reset(self) -> None:
+        """Reset the state machine, so that the log is applied from its start."""
+        self.snapshots.on_machine_reset()
+        if self.snapshots.is_restoring:
+            self.applier.rewind()  # A thread may be using the machine. The next restore resets it.
+        else:
+            self.applier.restart()
+        self._publisher.on_machine_reset()
+        self._on_state_replaced()
+
+    def suspend(self) -> None:
+        """Stop applying and querying, because the machine is about to be restored."""
+        self.applier.suspend()
+        self._on_state_replaced()
+
+    def on_restored(self) -> None:
+        """Resolve the requests that were waiting for the entries that `Applier.resume` has skipped."""
+        self.revocations.set(len(self.applier.sessions.access.revoked))
+        self.requests.on_restored(self.applier.applied)
+        self._publisher.on_restored(self.applier.applied, self.applier.version)
+        self._on_state_replaced()
+        self.on_purge()
+
+    def _on_state_replaced(self) -> None:
+        self.leader.on_state_replaced()
+        self.fitness.stop()
+        self._publish_readable()
+
+    def _publish_readable(self) -> None:
+        self._is_readable = self.applier.is_readable
+        is_suspended = not self._is_readable
+        self._port.housekeeping_due = -inf
+        self.watchers.on_state_replaced(is_suspended=is_suspended)
+        self._publisher.set_suspended(is_suspended=is_suspended)
+        self.requests.on_state_replaced()
+
+    def detach(self) -> None:
+        """Stop applying and proposing, because the core is gone. The applied state is kept."""
+        self.applier.detach()
+        self.leader.follow_leadership()
+
+    def stop(self, error: Callable[[], GroupTerminated]) -> None:
+        self.applier.stop()
+        if (runner := self.leader.task_runner) is not None:
+            runner.stop()
+        self._idle_expiry.stop()
+        self.fitness.stop()
+        self.watchers.stop(error)
+
+    def _propose(self, command: Any) -> Pending[Any]:
+        return self.requests.execute(command)

@@ -1,0 +1,21 @@
+"""The one place that chooses a `MachineKind`."""
+
+from typing import Protocol, runtime_checkable
+
+from mosaik.replica.apply.applier import AnyMachine
+from mosaik.replica.apply.kind import MachineKind
+from mosaik.replica.apply.replay.kind import ReplayKind
+
+
+@runtime_checkable
+class _HasKind(Protocol):
+    """A machine that brings its own kind, as `Machine` does. So the runtime need not import it."""
+
+    def _mosaik_kind(self) -> MachineKind: ...
+
+
+def kind_of(machine: AnyMachine) -> MachineKind:
+    """Return a new kind for a machine. Raise `ConfigError` if its versions cannot be recorded."""
+    if isinstance(machine, _HasKind):
+        return machine._mosaik_kind()  # pyright: ignore[reportPrivateUsage]
+    return ReplayKind(machine)

@@ -1,0 +1,58 @@
+"""`ReplayKind`, which gives a group's runtime the leader, executor and schema checks of a `StateMachine`."""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from mosaik.errors import ConfigError
+from mosaik.replica.apply.applier import AnyMachine, Applier
+from mosaik.replica.apply.kind import Defer, ListedTimer, Propose, Schedule, UnfinishedWork
+from mosaik.replica.apply.replay.executor import ReplayExecutor
+from mosaik.replica.apply.replay.leader import ReplayLeader
+from mosaik.replica.apply.versions.code import MachineCode
+from mosaik.replica.port import CorePort
+from mosaik.replica.sessions.session_table import SessionTable
+from mosaik.replica.telemetry.activity import CommandCounts
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.isolation import Isolation
+from mosaik.state_machine.protocol.state_machine import internals_of
+
+
+class ReplayKind:
+    """Replicates a machine by running its commands on every member."""
+
+    def __init__(self, machine: AnyMachine) -> None:
+        self.machine: Final = machine
+        self.code: Final = MachineCode(machine)
+        self.paging: Final = None
+
+    def create_executor(
+        self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
+    ) -> ReplayExecutor:
+        return ReplayExecutor(self.machine, group, self.code, sessions, isolation, counts)
+
+    def join(
+        self,
+        port: CorePort,
+        applier: Applier,
+        propose: Propose,
+        query_context: Callable[[], ApplyContext],
+        defer: Defer,
+    ) -> ReplayLeader:
+        internals = internals_of(self.machine)
+        internals.set_query_context(query_context)
+        return ReplayLeader(port, internals.leader_timers, applier, propose)
+
+    def schedule(self) -> Schedule:
+        raise ConfigError(
+            f"only a Machine has timers, and this group runs {type(self.machine).__name__}; "
+            "select another group"
+        )
+
+    def failed_timers(self) -> Iterable[ListedTimer]:
+        return ()
+
+    async def unfinished_work(self) -> UnfinishedWork:
+        return UnfinishedWork([], [])
+
+    def tasks(self, now_ms: int, *, is_safe_mode: bool) -> None:
+        return None

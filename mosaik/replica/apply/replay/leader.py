@@ -1,0 +1,89 @@
+"""`ReplayLeader`, which proposes the commands and timers of a `StateMachine` while this node leads."""
+
+from collections.abc import Callable, Sequence
+
+from mosaik.consensus import Consensus, Refused, Submit
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.kind import Propose, Upgrade
+from mosaik.replica.apply.replay.clock import LeaderClock
+from mosaik.replica.apply.replay.repeats import RepeatFilter
+from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.replica.port import CorePort, Reply
+from mosaik.state_machine.protocol.state_machine import Timers
+
+
+class ReplayLeader:
+    """Passes commands and versions to the core, and runs the machine's ``timers``."""
+
+    runs_migrations = False
+
+    def __init__(
+        self, port: CorePort, timers: Timers | None, applier: Applier, propose: Propose
+    ) -> None:
+        self._port = port
+        self._timers = timers
+        self._applier = applier
+        self._propose = propose
+        self._repeats = RepeatFilter(port, applier)
+        #: Runs the machine's timers while this node is the leader.
+        self._clock: LeaderClock | None = None
+
+    def submit(
+        self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
+    ) -> None:
+        self._repeats.submit(payloads, reply, is_forwarded=is_forwarded)
+
+    def on_client_commands(self) -> None:
+        pass
+
+    def prepare_for(self, spec: MachineSpec) -> None:
+        return None
+
+    def sweeps(self) -> list[SweepReport]:
+        return []
+
+    def upgrade(self, upgrade: Upgrade) -> None:
+        def on_reply(reply: Reply) -> None:
+            if isinstance(reply, Refused):
+                upgrade.on_refused()
+
+        self._port.push(Submit(self._port.expect(on_reply), [upgrade.spec], EntryKind.VERSION))
+
+    def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
+        return None  # A command is valid at any position.
+
+    def follow_leadership(self) -> None:
+        """Run the machine's timers if this node is the leader and has applied an entry of its term."""
+        self._repeats.follow_leadership()
+        view, timers = self._port.view, self._timers
+        if timers is None or view is None or not view.is_leader or self._applier.is_suspended:
+            self._stop_clock()
+        elif self._clock is None or self._clock.term != view.term:
+            self._stop_clock()
+            if self._applier.last_id.term == view.term:
+                self._clock = LeaderClock(timers, view.term, self._propose)
+
+    def schedule_work(self) -> None:
+        if self._repeats.waiting:
+            self._repeats.advance()
+        if self._clock is not None:
+            self._port.turns.request_by(self._clock.poll(self._applier.applied))
+
+    def on_applied(self) -> None:
+        if self._timers is not None and self._clock is None:
+            self.follow_leadership()
+        self.schedule_work()
+
+    @property
+    def task_runner(self) -> None:
+        return None  # Only a `Machine` has tasks.
+
+    def on_state_replaced(self) -> None:
+        self._stop_clock()
+
+    def _stop_clock(self) -> None:
+        if self._clock is not None:
+            self._clock.stop()
+            self._clock = None

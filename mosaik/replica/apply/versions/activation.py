@@ -1,0 +1,567 @@
+"""The decision to put a newer machine version or schema in force, and the gate for requests that need one.
+
+Theory of operation
+-------------------
+A version may come into force once every member of the newest configuration implements it. Learners
+and observers count, because they apply the log too. A member states its version in the bond
+handshake, and its code cannot change without ending the bond. So only current bonds are consulted: a
+member without one may have been rolled back, and blocks the activation.
+
+A member can still be rolled back between the leader's decision and the commit. It then stops at the
+``VERSION`` entry, as any node does that is too old. The migration of a `Machine` may take minutes, in which
+members join and restart, so the leader decides again at its end.
+
+The leader proposes only when it has applied everything that earlier leaders committed, and has one
+proposal outstanding at most. It decides before it runs the first command of its term.
+
+The group's `protocol` version is recorded by the same entries, under the same rules. So are the changes of a
+`Machine` that need no version. Those have no order, so all members must declare the same; see `Rollout`.
+Only the defaults that `MachineCode.amended` adds need no other member.
+
+**Obstacles.** A spec of a `Machine` may have to wait for work on its rows. Commands go on meanwhile, as
+they do while a member is missing.
+
+**Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
+After a failed migration, only a call that the leader has not seen before starts another.
+
+**The gate.** The version in force never decreases. A command that fits the version that this node has applied
+therefore fits at any later position in the log, and passes at once.
+
+Any other command may only seem too new, because this node has yet to apply the activation. It keeps
+its place in the proposal queue while a read barrier (thesis §6.4) brings the node up to date, and is
+then judged again. A refusal is thus linearizable. It does not affect the commands behind it.
+
+A query is judged when it runs, which for a strong query is after its own barrier.
+"""
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from mosaik.consensus import View
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.masking import masked_error
+from mosaik.errors import (
+    ApplyError,
+    CodecError,
+    FrameTooLarge,
+    QueryOffline,
+    Rejected,
+    VersionNotInForce,
+)
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
+from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.call_failures import report_query_failure
+from mosaik.replica.apply.kind import Leader, Obstacle, Upgrade
+from mosaik.replica.apply.versions.code import MachineCode
+from mosaik.replica.apply.versions.failure import MigrationFailure, announce
+from mosaik.replica.apply.versions.protocol import GroupProtocol
+from mosaik.replica.apply.versions.rollout import Rollout
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.schemas import SchemaCheck
+from mosaik.replica.bonds.wire import MachineInfo, UpgradeFailure, UpgradeReply, UpgradeRequest
+from mosaik.replica.calls.encoded_result import EncodedAnswer
+from mosaik.replica.port import CorePort
+from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
+from mosaik.schema.spec import contents_of, structure_of
+from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.error_site import is_unexpected
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.values.copying import detach
+from mosaik.state_machine.values.shapes import ATOMS
+from mosaik.storage.page_file import UnreadablePage
+
+log = logging.getLogger("mosaik.groups")
+
+#: The most calls of `Group.upgrade` that a leader remembers.
+_MAX_CALLS: Final = 1024
+
+
+class VersionGate:
+    """The comparison of this node's requests with the version in force."""
+
+    def __init__(
+        self, port: CorePort, machine: StateMachine[Any, Any, Any], applier: Applier
+    ) -> None:
+        self._port = port
+        self._machine = machine
+        self._codec = Codec[Any](machine.command_type)
+        self._applier = applier
+        self._code = applier.code
+        self._isolates_queries = internals_of(machine).isolates_queries
+        self._encode_answer = internals_of(machine).encode_answer
+        #: The name of the credential whose query is running, or None.
+        self.caller: str | None = None
+        #: It raises `QueryDeferred` if the query should wait.
+        self.on_query_failed: Callable[[object, Exception], None] = lambda query, error: None
+
+    @property
+    def is_open(self) -> bool:
+        """True if this code's version is in force, so that no request is too new."""
+        return self._applier.version >= self._code.version
+
+    def query(self, query: Any, *, is_remote: bool = False, caller: str | None = None) -> Any:
+        """Run a query on the machine. Raise `VersionNotInForce` if it is too new.
+
+        For a remote caller, a `Machine` also encodes the result, because that counts toward the time limit.
+        ``caller`` is the name of its credential, which the query finds in its context.
+        """
+        in_force, code = self._applier.version, self._code
+        if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
+            raise refusal
+        outer = self.caller  # A query that starts another must not lose its caller.
+        self.caller = outer or caller
+        try:
+            if self._isolates_queries:
+                result = self._applier.isolation.run(self._machine.query, query)
+            else:
+                result = self._machine.query(query)
+            if is_remote and self._encode_answer is not None and type(result) not in ATOMS:
+                encoded = self._encode_answer(result)
+                result = EncodedAnswer(encoded) if encoded else result
+        except Rejected as rejection:
+            raise detach(rejection) from None
+        except UnreadablePage as error:
+            message = "query not served: this node is rebuilding its rows. Retrying is safe"
+            raise QueryOffline(message, query) from error
+        except Exception as error:
+            self.on_query_failed(query, error)
+            if is_unexpected(error) or isinstance(error, FrameTooLarge):
+                report_query_failure(self._port, self._applier.applied, query.__class__, error)
+            raise
+        finally:
+            self.caller = outer
+        # The result for a remote caller may still turn out to be unfit.
+        if self._port.call_health.failures and not is_remote:
+            self._port.call_health.on_success("query", name_of(query.__class__))
+        return result
+
+    def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:
+        """Return the error for the first command that is newer than the applied version, or None."""
+        in_force = self._applier.version
+        if in_force >= self._code.version:
+            return None
+        for payload in payloads:
+            try:
+                header, encoded = unwrap(payload)
+                if header is not None and header.op is not SessionOp.COMMAND:
+                    continue
+                command = self._codec.decode(encoded)
+            except CodecError:
+                continue  # Validation reports it.
+            if (refusal := self._code.refusal(command, in_force)) is not None:
+                return refusal
+            # Such as a list for a default of `()`. Older code would stop at the field.
+            if field := self._codec.find_later_field(command, encoded, in_force):
+                return VersionNotInForce(
+                    f"not applied: in version {in_force}, which is in force, {field}. Leave it out, "
+                    "or pass a value of its declared type"
+                )
+        return None
+
+
+class _Proposal(NamedTuple):
+    """A spec that this node has proposed as the leader of a term, to replace ``previous``."""
+
+    cluster_id: bytes
+    term: int
+    previous: MachineSpec
+    spec: MachineSpec
+    is_requested: bool
+
+
+class Activation:
+    """The activation of machine versions and schemas, as one node sees it."""
+
+    def __init__(self, port: CorePort, applier: Applier, gate: VersionGate, leader: Leader) -> None:
+        self._leader = leader
+        self._port = port
+        self._applier = applier
+        self._gate = gate
+        self._code = applier.code
+        self._bonds = port.bonds
+        self.protocol: Final = GroupProtocol(port, applier)
+        self._is_safe_mode = port.config.consensus.safe_mode
+        auto_upgrade = port.config.consensus.auto_upgrade and not self._is_safe_mode
+        self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
+        self.schemas = SchemaCheck(
+            self._code.schemas,
+            self._status,
+            auto_upgrade=auto_upgrade,
+            declaration=self._code.declaration,
+        )
+        self._proposal: _Proposal | None = None
+        self._proposed_at = 0.0
+        self._was_refused = False
+        #: What the due spec waits for at this leader, and whether it is due because of a request.
+        self.obstacle: Obstacle | None = None
+        self._is_awaited = False
+        self._failure: tuple[MigrationFailure, _Proposal] | None = None
+        self._seen_calls: deque[bytes] = deque(maxlen=_MAX_CALLS)
+        self.replies: Final[dict[bytes, UpgradeReply | None]] = {}
+        """The reply since each call's last `request_upgrade`. The caller removes its entry."""
+        #: What `initial_spec` has chosen from last, and its result.
+        self._initial: tuple[object, bytes] = (None, b"")
+        self._seen_spec = applier.machine_spec
+        self._has_checked_state = False
+        self._logged_conflict = ""
+
+    @property
+    def failure(self) -> MigrationFailure | None:
+        """This node's last failed migration, until that is tried again or another leader's succeeds."""
+        if self._failure is None:
+            return None
+        failure, proposal = self._failure
+        is_same = structure_of(proposal.previous) == structure_of(self._applier.machine_spec)
+        return failure if is_same else None
+
+    def describe_failure(self, view: View) -> str:
+        """Say why the leader's last attempt to put a spec in force has failed, or return ""."""
+        if view.leader and (bond := self._bonds.get(view.leader.peer)) is not None:
+            return bond.peer_failure
+        return self.failure.summary if self.failure else ""
+
+    def _pending(self, view: View) -> _Proposal | None:
+        proposal = self._proposal
+        if proposal is None or proposal.previous != self._applier.machine_spec:
+            return None
+        is_own = (proposal.cluster_id, proposal.term) == (view.cluster_id, view.term)
+        return proposal if view.is_leader and is_own else None
+
+    def pending_version(self, view: View) -> int | None:
+        """Return the version that this node is putting in force as the leader."""
+        proposal = self._pending(view)
+        version = proposal.spec.version if proposal else 0
+        return version if version > self._applier.version else None
+
+    def pending_seconds(self, view: View) -> float:
+        """Return for how long this node has been putting a spec in force as the leader, or 0."""
+        return time.monotonic() - self._proposed_at if self._pending(view) else 0.0
+
+    def initial_spec(self) -> bytes:
+        """Return the spec for a new cluster: the newest versions that all bonded peers implement."""
+        bonds = [bond for bond in self._bonds if not bond.awaits_declaration]
+        version = min([self._code.version, *(bond.machine.version for bond in bonds)])
+        protocol = self.protocol.common_to(bonds)
+        declared = [bond.declaration for bond in bonds if bond.declaration is not None]
+        if (choice := (version, protocol, declared)) != self._initial[0]:
+            spec = replace(self._first_spec(version, declared), protocol=protocol)
+            self._initial = choice, machine_spec_codec.encode(spec)
+        return self._initial[1]
+
+    def _first_spec(self, version: int, declared: list[MachineSpec]) -> MachineSpec:
+        """A group may start during a rollout. Older code could not join it with this code's schema."""
+        code = self._code
+        if code.declaration is None:
+            return code.successor(None, version)
+        if version == code.version and all(each == code.declaration for each in declared):
+            return code.declaration
+        candidates = [each for each in (code.declaration, *declared) if each.version == version]
+        if not candidates:
+            return code.successor(None, version)
+        # If none fits, this node stops. Its own spec of that version would not limit what it stores.
+        fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
+        return max(
+            fitting or candidates,
+            key=lambda it: (_count_additions(code.compare(it)), _rank_unmarked(it, code)),
+        )
+
+    def _status(self) -> tuple[bytes, int]:
+        """Return the cluster id, if its log confirms this node's schema, and the version in force."""
+        view, applier, code = self._port.view, self._applier, self._code
+        spec = applier.machine_spec
+        if view is None or applier.mismatch or not code.describes(spec):
+            return b"", applier.version
+        is_same = spec.schema == code.schemas[spec.version - 1] and not code.has_changes(spec)
+        return view.cluster_id if is_same or code.declaration is None else b"", applier.version
+
+    def require_compatible(self, view: View) -> None:
+        """Raise `GroupMismatch` if the log or a peer has shown that this code does not fit."""
+        applier = self._applier
+        if 0 < view.catch_up_index <= applier.applied:
+            if applier.mismatch:
+                raise applier.mismatch
+            # Only at the start: a leader with other code must not be able to stop this node.
+            if not self._has_checked_state and not applier.is_suspended:
+                self._has_checked_state = True
+                self._code.require_state(applier.machine_spec)
+        if view.cluster_id:
+            self.schemas.require_agreement(view.cluster_id)
+            return
+        # Check before this node joins a cluster whose log it could not apply.
+        for bond in self._bonds:
+            peer, where = bond.machine, f"on peer {bond.remote.short}"
+            self._code.require_version(peer.in_force, where)
+            in_force = (
+                bond.declaration if peer.cluster_id and peer.in_force == peer.version else None
+            )
+            if in_force is not None and (mismatch := self._code.require(in_force, where)):
+                raise mismatch
+
+    def on_applied(self, first: int) -> None:
+        """Act at once if the entries from ``first`` on hold a spec, or complete the catch-up.
+
+        The node then neither comes online nor runs a command with a schema that is about to change.
+        """
+        view, applier = self._port.view, self._applier
+        seen, self._seen_spec = self._seen_spec, applier.machine_spec
+        if view is None:
+            return
+        if seen is not self._seen_spec or first <= view.catch_up_index <= applier.applied:
+            self.require_compatible(view)
+            self.poll()
+
+    def members(self, view: View) -> dict[PeerId, MachineInfo | None]:
+        """Return what each member and this node implement. It is None for a member without a bond."""
+        members: dict[PeerId, MachineInfo | None] = {}
+        for member in view.configuration.members:
+            bond = self._bonds.get(member.replica.peer)
+            is_known = bond is not None and not (bond.is_terminated or bond.awaits_declaration)
+            members[PeerId.from_bytes(member.replica.peer)] = (
+                bond.machine if bond and is_known else None
+            )
+        return {**members, self._port.peer: self._own}
+
+    def rollout(self, view: View) -> Rollout:
+        """Return the schemas that the members' code declares, as far as they are connected."""
+        declared: dict[PeerId, MachineSpec | None] = {}
+        for peer, info in self.members(view).items():
+            if info is not None:
+                bond = self._bonds.get(peer)
+                declared[peer] = bond.declaration if bond else self._code.declaration
+        return Rollout(self._code, self._applier.machine_spec, declared)
+
+    def pending_changes(self) -> list[SchemaChange]:
+        """Return the changes of this node's code that wait for a spec."""
+        code, spec = self._code, self._applier.machine_spec
+        is_ahead = code.describes(spec) and (code.version > spec.version or code.has_changes(spec))
+        changes = code.compare(spec) if is_ahead and code.declaration is not None else []
+        return [each for each in changes if each.verdict is not Verdict.FREE or each.subject]
+
+    def target(self, view: View) -> int:
+        """Return the version that `Group.upgrade` must reach. It may be in force already."""
+        in_force, members = self._applier.version, self.members(view)
+        versions = {peer: info.version if info else None for peer, info in members.items()}
+        known = [version for version in versions.values() if version is not None]
+        rollout = self.rollout(view)
+        if max(known) <= in_force and not rollout.has_changes:
+            return in_force
+        oldest = in_force + (max(known) > in_force)
+        lagging = {peer: each for peer, each in versions.items() if (each or 0) < oldest}
+        obstacles = ", ".join(
+            f"{peer.short} " + (f"runs version {version}" if version else "is not connected")
+            for peer, version in lagging.items()
+        )
+        if not (obstacles := obstacles or rollout.describe_obstacles()):
+            return min(known)
+        subject = f"version {in_force}" if max(known) > in_force else "the recorded schema"
+        raise VersionNotInForce(
+            f"{subject} stays in force, because {obstacles}. Start every member with the "
+            "new code, or remove those that cannot run it"
+        )
+
+    def has_reached(self, version: int) -> bool:
+        """Return True if a version is in force, with all that this node's code adds to it."""
+        spec = self._applier.machine_spec
+        return spec.version >= version and not self._code.has_changes(spec)
+
+    def is_expected(self, view: View) -> bool:
+        """Return True if this code's changes need no operator, but at most the members' restarts."""
+        if self._pending(view) is not None:
+            return True
+        if self.describe_failure(view) or (self.obstacle and self.obstacle.needs_operator):
+            return False
+        bonded = filter(None, self.members(view).values())
+        return self._is_awaited or all(each.auto_upgrade for each in bonded)
+
+    def is_current(self, view: View) -> bool:
+        """Return True if this node leads, and no spec that it has not applied can be in its log."""
+        is_caught_up = 0 < view.catch_up_index <= self._applier.applied
+        is_running = view.is_leader and view.bootstrapped and self._applier.is_readable
+        return is_running and is_caught_up and self._pending(view) is None
+
+    def check_forwarded(self, payloads: Sequence[bytes]) -> None:
+        """At the leader, raise `CodecError` for a command that is certainly too new.
+
+        The sender may have applied an activation before this node has. In doubt, its own check counts.
+        """
+        refusal, view = self._gate.refusal(payloads), self._port.view
+        if refusal is not None and view is not None and self.is_current(view):
+            raise CodecError(str(refusal))
+
+    def request_upgrade(self, call: bytes) -> None:
+        """Ask the leader, which may be this node, to activate the version that all members run."""
+        view = self._port.view
+        bond = self._port.bonds.get(view.leader.peer) if view and view.leader else None
+        if bond is not None:
+            self.replies[call] = None
+            bond.send(UpgradeRequest(call))
+        else:
+            self.replies[call] = self._answer(call)
+
+    def on_message(
+        self, bond: Bond, message: UpgradeRequest | UpgradeReply | UpgradeFailure
+    ) -> None:
+        if isinstance(message, UpgradeRequest):
+            if (reply := self._answer(message.call)) is not None:
+                bond.send(reply)
+        elif isinstance(message, UpgradeFailure):
+            bond.peer_failure = message.summary
+        elif message.call in self.replies:
+            self.replies[message.call] = message
+
+    def _answer(self, call: bytes) -> UpgradeReply | None:
+        view = self._port.view
+        if view is None or not view.is_leader:
+            return None
+        if call not in self._seen_calls:
+            self._seen_calls.append(call)
+            self._failure = None
+        refusal = ""
+        leader = self._port.peer.short
+        if self._is_safe_mode:
+            refusal = f"the leader {leader} is in safe mode. Restart the nodes without safe_mode"
+        elif failure := self.failure:
+            refusal = failure.reason
+            if not failure.misfit:
+                refusal += f". The log of {leader} has the traceback. Deploy a fix"
+        else:
+            self.poll(is_requested=True)
+            if self.obstacle is not None and self.obstacle.needs_operator:
+                refusal = f"{self.obstacle.reason}. `mosaik status` says what to do"
+        is_underway = self._pending(view) is not None or self.obstacle is not None
+        return UpgradeReply(call, self._applier.version, is_underway, refusal)
+
+    def poll(self, *, is_requested: bool = False) -> None:
+        """At the leader, append a spec if one is due. A request overrides ``auto_upgrade``."""
+        view, was_refused, self._was_refused = self._port.view, self._was_refused, False
+        if view is None or not view.is_leader:
+            self.obstacle, self._is_awaited = None, False
+        # Leave a retry to a later turn, or a leadership transfer would refuse it in a busy loop.
+        if view is not None and not was_refused and self.is_current(view):
+            previous = self._applier.machine_spec
+            is_requested = is_requested or self._is_awaited
+            spec = self._next_spec(view, is_requested=is_requested)
+            self._is_awaited = is_requested and not (
+                self.obstacle is None or self.obstacle.needs_operator
+            )
+            has_failed = self._failure is not None and self._failure[1].spec == spec
+            if spec != previous and not has_failed:
+                self._propose(_Proposal(view.cluster_id, view.term, previous, spec, is_requested))
+        self._hold_until_recorded()
+        announce(self.failure, self._bonds)
+
+    def _next_spec(self, view: View, *, is_requested: bool) -> MachineSpec:
+        """Return the due spec, or the one under which commands can go on while that has to wait."""
+        spec = self._due_spec(view, is_requested=is_requested)
+        self.obstacle = self._leader.prepare_for(spec)
+        return self._code.amended(self._applier.machine_spec) if self.obstacle else spec
+
+    def _due_spec(self, view: View, *, is_requested: bool) -> MachineSpec:
+        """Return the spec that should be in force. It may be the one that is."""
+        code, spec = self._code, self._applier.machine_spec
+        is_complete = not code.can_complete(spec)
+        is_newest = spec.version == code.version and not code.has_changes(spec)
+        members = self.members(view).values()
+        bonded = [info for info in members if info is not None]
+        is_settled = is_complete and is_newest and self.protocol.is_newest
+        if is_settled or len(bonded) < len(members):
+            return code.amended(spec)
+        rollout = self.rollout(view)
+        self._log_conflict(rollout.describe_conflict())
+        is_wanted = is_requested or (not self.failure and all(it.auto_upgrade for it in bonded))
+        version = max(spec.version, min(it.version for it in bonded)) if is_wanted else spec.version
+        adds = is_wanted and code.has_changes(spec)
+        if rollout.is_unanimous and (version > spec.version or adds or not is_complete):
+            spec = code.successor(spec, version)
+        else:
+            # Code of a later version could not rebuild all that the spec in force holds.
+            spec = code.amended(spec)
+        return replace(spec, protocol=self.protocol.to_record())
+
+    def _log_conflict(self, conflict: str) -> None:
+        if conflict and conflict != self._logged_conflict:
+            log.warning(
+                "%s: no change is recorded until the members agree: %s", self._port.name, conflict
+            )
+        self._logged_conflict = conflict
+
+    def _propose(self, proposal: _Proposal) -> None:
+        self._proposal = proposal
+        self._proposed_at = time.monotonic()
+        try:
+            encoded = machine_spec_codec.encode(proposal.spec)
+        except FrameTooLarge as cause:
+            error = ApplyError(
+                f"the schema and its defaults are too large for the log: {cause}", index=0
+            )
+            error.__cause__ = cause
+            self._on_migration_failed(error)
+            return
+        callbacks = self._on_refused, self._on_migration_failed, self._confirm
+        self._leader.upgrade(Upgrade(proposal.spec.version, encoded, *callbacks))
+
+    def _hold_until_recorded(self) -> None:
+        """Only for additions: a migration to another version may take long, and queries go on meanwhile."""
+        view = self._port.view
+        proposal = None if view is None else self._pending(view)
+        is_same_version = (
+            proposal is not None and proposal.spec.version == proposal.previous.version
+        )
+        is_adding = is_same_version and self._code.has_changes(self._applier.machine_spec)
+        self._port.publisher.hold(is_held=is_adding)
+
+    def _on_migration_failed(self, error: ApplyError) -> None:
+        proposal, self._proposal = self._proposal, None
+        assert proposal is not None
+        self._failure = MigrationFailure.of(proposal.spec.version, error), proposal
+        message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
+        log.error(
+            message,
+            self._port.name,
+            error,
+            self._applier.version,
+            exc_info=masked_error(error.__cause__),
+        )
+        self.poll()  # The defaults of this code must still precede its first command.
+
+    def _confirm(self) -> bool:
+        """Return True if the members still allow the proposed spec. Otherwise withdraw that."""
+        view, proposal = self._port.view, self._proposal
+        assert view is not None
+        assert proposal is not None
+        if self._next_spec(view, is_requested=proposal.is_requested) == proposal.spec:
+            return True
+        self._proposal = None
+        if (version := proposal.spec.version) > self._applier.version and not self.obstacle:
+            members = self.members(view).items()
+            lagging = [peer.short for peer, it in members if it is None or it.version < version]
+            message = (
+                "%s: the migration to version %d is discarded. Disconnected or with older code: %s"
+            )
+            others = ", ".join(lagging) or self.rollout(view).describe_obstacles()
+            log.warning(message, self._port.name, version, others)
+        return False
+
+    def _on_refused(self) -> None:
+        self._proposal = None  # It was not appended, so allow another proposal.
+        self._was_refused = True
+
+
+def _rank_unmarked(spec: MachineSpec, code: MachineCode) -> tuple[int, bool]:
+    """Rank a spec higher if it lacks tags of this code, or retires nothing. Older code may need that."""
+    schema = contents_of(spec).schema
+    retires_nothing = schema is None or schema == schema.without_retired()
+    return code.count_unknown_tags(spec), retires_nothing
+
+
+def _count_additions(changes: list[SchemaChange]) -> tuple[int, int]:
+    """Count those that end the way back, and then all."""
+    additions = [each for each in changes if each.verdict is Verdict.ADDITION]
+    return sum(each.ends_rollback for each in changes), len(additions)

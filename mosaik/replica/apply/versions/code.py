@@ -1,0 +1,206 @@
+"""The versions that this node's code implements, and their comparison with the log's specs."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol
+
+from msgspec.structs import replace
+
+from mosaik.errors import (
+    ApplyError,
+    CodecError,
+    ConfigError,
+    CorruptEntry,
+    GroupMismatch,
+    VersionNotInForce,
+)
+from mosaik.primitives.machine_spec import (
+    MAX_MACHINE_VERSION,
+    MachineSpec,
+    Schema,
+    describe_difference,
+    machine_spec_codec,
+    machine_spec_of,
+)
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.replica.log.open import OpenedLog
+from mosaik.schema.change import SchemaChange, addition, needs_mark
+from mosaik.schema.spec import require_well_formed
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+
+
+class FoundMisfit(NamedTuple):
+    """A stored value that some code cannot read. ``text`` names its row and the remedy."""
+
+    text: str
+    without_key: str
+
+
+class RowSearch(Protocol):
+    """A search for a stored value that some code cannot read. ``found`` is the last result."""
+
+    found: FoundMisfit | None
+
+    def steps(self) -> Iterator[None]:
+        """Search the rows as they are now, one in each step. Skip those that an earlier search passed."""
+        ...
+
+
+class MachineCode:
+    """The versions of one state machine that this node's code implements, from 1 up to ``version``."""
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._machine = machine
+        self._name = type(machine).__name__
+        self._signature = bytes(machine.signature())
+        self._internals = internals_of(machine)
+        self.version: Final = machine.version
+        if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
+            raise ConfigError(
+                f"{self._name}.version is {self.version!r}; it must be an integer from 1 to "
+                f"{MAX_MACHINE_VERSION}"
+            )
+        versions = range(1, self.version + 1)
+        self.schemas: Final[list[Schema]] = [
+            tuple(sorted(self._internals.schema(version).items())) for version in versions
+        ]
+        for version in versions:
+            try:
+                spec = replace(self.spec(version), protocol=SUPPORTED.highest)
+                require_well_formed(machine_spec_codec.decode(machine_spec_codec.encode(spec)))
+            except CodecError as error:
+                raise ConfigError(
+                    f"the schema of version {version} of {self._name} cannot be recorded in the log: "
+                    f"{error}. Declare fewer classes and calls, or divide them among several machines"
+                ) from error
+
+    def spec(self, version: int) -> MachineSpec:
+        """Return the schema of a version, without any default."""
+        return MachineSpec(version, self._signature, self.schemas[version - 1])
+
+    def successor(self, previous: MachineSpec | None, version: int) -> MachineSpec:
+        """Return the spec that puts this code's schema of a version in force, or starts a group with it."""
+        return self.spec(version)
+
+    def amended(self, spec: MachineSpec) -> MachineSpec:
+        """Return the spec in force with the defaults that it lacks. Every member can apply that."""
+        return spec
+
+    def has_changes(self, spec: MachineSpec) -> bool:
+        """Return True if this code has changes to record, although its version is in force."""
+        return False
+
+    @property
+    def declaration(self) -> MachineSpec | None:
+        """The spec with which this code would start a group, if peers may have another schema."""
+        return None
+
+    def count_unknown_tags(self, spec: MachineSpec) -> int:
+        """Return how many classes have a tag in this code's calls, and none in a spec's."""
+        return 0
+
+    def describes(self, spec: MachineSpec) -> bool:
+        """Return True if the spec has a schema, and it is not that of a machine before a rebind."""
+        return spec.signature == self._signature and bool(spec.schema or spec.is_of_machine)
+
+    def can_complete(self, spec: MachineSpec) -> bool:
+        """Return True if a spec lacks a schema that this code can supply."""
+        return not self.describes(spec) and bool(self.schemas[spec.version - 1])
+
+    def require_version(self, version: int, where: str) -> None:
+        """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""
+        if version > self.version:
+            raise GroupMismatch(
+                f"version {version} of the state machine is in force {where}, but {self._name} on "
+                f"this node is version {self.version}. Start the node with code of version "
+                f"{version} or later. Its data is intact"
+            )
+
+    def require(self, spec: MachineSpec, where: str) -> GroupMismatch | None:
+        """Raise `GroupMismatch` unless this code fits a spec.
+
+        A difference that a later spec may resolve is returned instead. It counts only if none follows.
+        """
+        self.require_version(spec.version, where)
+        if self.describes(spec) and spec.is_of_machine:
+            raise GroupMismatch(
+                f"a Machine has recorded the schema {where}, but {self._name} is a plain StateMachine "
+                "with the same signature. Start the node with the earlier class"
+            )
+        schema = self.schemas[spec.version - 1]
+        if self.describes(spec) and schema and spec.schema != schema:
+            difference = describe_difference(schema, spec.schema, where)
+            raise GroupMismatch.at(spec.version, difference)
+        return None
+
+    def compare(self, spec: MachineSpec) -> list[SchemaChange]:
+        """Return how this code differs from a spec. `require` refuses it if a change needs a mark."""
+        try:
+            self.require(spec, "in the log")
+        except GroupMismatch as error:
+            text, _, advice = str(error).partition(". ")
+            return [needs_mark(text, advice)]
+        return [addition(f"version {self.version}")] if self.version > spec.version else []
+
+    def is_established(self, call: object, spec: MachineSpec) -> bool:
+        """Return False for a command or query that the latest release has added."""
+        return False
+
+    def search_rows(self, spec: MachineSpec, code: MachineSpec | None) -> RowSearch | None:
+        """Return a search of the rows under the spec in force, or None if the machine has no rows.
+
+        ``code`` is the `declaration` of the code that should read them, or None for this node's.
+        """
+        return None
+
+    def stored_names(self) -> list[str]:
+        """Return the names that have rows, and of running deletions. `require_state` judges code by them."""
+        return []
+
+    def require_state(self, spec: MachineSpec) -> None:
+        """Raise `GroupMismatch` if the state, which is up to date, needs something that this code lacks."""
+
+    def enforce(self, spec: MachineSpec) -> None:
+        """Read and write the state as the spec that is now in force says, if the machine can."""
+
+    def migrate(self, old: int, new: int, index: int) -> None:
+        for version in range(old + 1, new + 1):
+            try:
+                self._machine.migrate(version)
+            except Exception as error:  # Application code may raise anything.
+                raise ApplyError(
+                    f"{self._name} raised {type(error).__name__} in migrate({version}) at entry "
+                    f"{index}: {error}. Fix migrate() on every node and restart them. The log is "
+                    "intact.",
+                    index=index,
+                ) from error
+
+    def refusal(self, request: Any, in_force: int) -> VersionNotInForce | None:
+        """Return the error for a command or query that is newer than ``in_force``, or None."""
+        if in_force >= self.version:
+            return None
+        required = self._internals.required_version(request)
+        if required <= in_force:
+            return None
+        return VersionNotInForce(
+            f"not applied: {type(request).__name__} with these arguments needs version {required} of "
+            f"{self._name}, but version {in_force} is in force. Once every member has the new code, "
+            "`mosaik upgrade` or group.upgrade() puts it in force, or names the members that block it"
+        )
+
+
+async def require_stored_spec(code: MachineCode, opened: OpenedLog) -> None:
+    """Check the spec from which the replay starts: the snapshot's, or else the first in the log.
+
+    The replay checks every spec. But a node may lead and append commands before it has replayed
+    anything, and those must not be in a changed schema. Commands that need a later spec wait for it.
+    """
+    recovered = opened.recovered
+    index = recovered.hard_state.bootstrapped
+    if recovered.snapshot is not None:
+        code.require(recovered.snapshot.metadata.machine, "in this node's snapshot")
+    elif 0 < index <= recovered.last_id.index:
+        with suppress(CorruptEntry):  # The replay finds it too, and has it repaired.
+            entry = await opened.call(lambda: opened.storage.get(index))
+            if entry is not None and (spec := machine_spec_of(entry)) is not None:
+                code.require(spec, "in this node's log")

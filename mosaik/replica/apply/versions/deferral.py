@@ -1,0 +1,156 @@
+"""The calls that worked before a deployment, and that the new code cannot run yet.
+
+Theory of operation
+-------------------
+Such a command fits the schema in force, but its new body needs an addition, or meets a value that the
+leader's code cannot read. It is *deferred* if that is about to end without an operator: because a member
+with better code can lead, or because the group records the new schema once every member has it.
+
+A deferred command is logged without effects, and uses up neither its sequence number nor its key. Its sender
+repeats it until its timeout, as it does after a change of leader. That sender holds its later commands back
+meanwhile, and other senders do not wait. A command without a session has no sender that would repeat
+it, so it cannot be deferred. The leader also defers slow commands in this way, to let other callers pass.
+
+A query that has begun to read an index which is not built is deferred too, by the member that runs it. That
+member's `ReadQueue`, or the client, repeats it until its timeout. No other call waits for it. A client moves
+to the leader meanwhile, which has the previous code as long as any voter does.
+
+Any other such call fails. The status reports all of these until their cause is gone.
+"""
+
+import asyncio
+from math import inf
+from typing import Final
+
+from mosaik._util.pacing import pause_after
+from mosaik.consensus import View
+from mosaik.errors import AdditionNotInForce, QueryOffline
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.kind import Hindrance, Leader
+from mosaik.replica.apply.versions.activation import Activation
+from mosaik.replica.apply.versions.fitness import Fitness
+from mosaik.replica.port import CorePort
+from mosaik.schema.spec import structure_of
+from mosaik.state_machine.protocol.calls import text_of
+
+_MAX_REASON: Final = 300
+#: Seconds without an attempt after which no query is waiting here, as when a client has moved on.
+_QUERY_BREAK: Final = 2 * pause_after(inf)
+
+
+class QueryDeferred(QueryOffline):
+    """A query must be repeated later, for the reason in the message. No caller receives this error."""
+
+
+def lacking_addition(applier: Applier, call: object, error: BaseException) -> Hindrance | None:
+    """Return the hindrance if a command or query that is not new has failed for an addition."""
+    if not isinstance(error, AdditionNotInForce) or error.is_retired:
+        return None
+    if not applier.code.is_established(call, applier.machine_spec):
+        return None
+    return Hindrance(text_of(error).removeprefix("not applied: ").partition(". ")[0])
+
+
+class Deferrals:
+    """The decision which calls wait, and what this node remembers of that for the status."""
+
+    def __init__(
+        self,
+        port: CorePort,
+        applier: Applier,
+        leader: Leader,
+        activation: Activation,
+        fitness: Fitness,
+    ) -> None:
+        self._port = port
+        self._applier = applier
+        self._leader = leader
+        self._activation = activation
+        self._fitness = fitness
+        self._clock = asyncio.get_running_loop().time
+        #: The term and the schema in which calls were hindered, and the last cause.
+        self._period: tuple[int, bytes] | None = None
+        self._hindrance = Hindrance("")
+        self._since = 0.0
+        self._has_refused = False
+        #: The schema under which queries were hindered on this node, and the last cause.
+        self._hindered_query = b"", ""
+        #: The first and the latest attempt of the queries that have waited without a break.
+        self._first_attempt = self._last_attempt = -inf
+        self.have_queries_failed = False
+        """True if queries were refused for the `query_reason`, or have waited for their timeout."""
+
+    def on_query_failed(self, query: object, error: BaseException) -> None:
+        """Remember the error if a deployment has caused it. Raise `QueryDeferred` if the query must wait."""
+        if (hindrance := lacking_addition(self._applier, query, error)) is None:
+            return
+        now = self._clock()
+        if not self.query_reason:
+            self._first_attempt, self.have_queries_failed = now, False
+        self._last_attempt = now
+        self._hindered_query = structure_of(self._applier.machine_spec), hindrance.reason
+        view, waited = self._port.view, now - self._first_attempt
+        is_deferred = view is None or self._is_addition_expected(view)
+        is_last = waited + pause_after(waited) >= self._port.settings.query_timeout
+        self.have_queries_failed |= is_last or not is_deferred
+        if is_deferred:
+            raise QueryDeferred(f"it waits for the new schema: {hindrance.reason}", query)
+
+    @property
+    def query_reason(self) -> str:
+        """Like `reason`, for the queries on this node."""
+        schema, reason = self._hindered_query
+        is_waiting = self._clock() < self._last_attempt + _QUERY_BREAK
+        if not (is_waiting or self.have_queries_failed) or self._applier.is_suspended:
+            return ""
+        is_current = schema == structure_of(self._applier.machine_spec)
+        return reason[:_MAX_REASON] if is_current and self._lacks_addition() else ""
+
+    def _lacks_addition(self) -> bool:
+        has_work = any(each.kind != "backfill" for each in self._leader.sweeps())
+        return has_work or not self._activation.has_reached(self._applier.code.version)
+
+    def defer(self, hindrance: Hindrance, can_wait: bool) -> bool:
+        """Return True if a command must be deferred, and False if it must fail."""
+        if hindrance.is_unreadable:
+            self._fitness.on_read_failed(hindrance.reason)
+        if not self.reason:
+            self._period, self._since = self._current_period(), self._clock()
+            self._has_refused = False
+            self._port.wake()  # A pinned leader may now have to hand over.
+        self._hindrance = hindrance
+        is_deferred = can_wait and self._ends_by_itself(hindrance)
+        self._has_refused |= not is_deferred
+        return is_deferred
+
+    def _ends_by_itself(self, hindrance: Hindrance) -> bool:
+        view, applier = self._port.view, self._applier
+        if view is None or self._fitness.better_voters():
+            return True
+        if hindrance.is_unreadable:  # Only a migration changes the rows.
+            return applier.code.version > applier.version and self._activation.is_expected(view)
+        return self._is_addition_expected(view)
+
+    def _is_addition_expected(self, view: View) -> bool:
+        """Return True if all that this code adds will become usable without an operator."""
+        if self._activation.has_reached(self._applier.code.version):
+            return not any(each.fault for each in self._leader.sweeps() if each.kind != "backfill")
+        return self._activation.is_expected(view)
+
+    def _current_period(self) -> tuple[int, bytes] | None:
+        view = self._port.view
+        if view is None or not view.is_leader or self._applier.is_suspended:
+            return None
+        return view.term, structure_of(self._applier.machine_spec)
+
+    @property
+    def reason(self) -> str:
+        """Why calls were deferred or refused, or "" once that cause is gone. It quotes no data."""
+        if self._period is None or self._period != self._current_period():
+            return ""
+        lasts = self._fitness.misfit if self._hindrance.is_unreadable else self._lacks_addition()
+        return self._hindrance.reason[:_MAX_REASON] if lasts else ""
+
+    def have_failed(self, timeout: float) -> bool:
+        """Return True if calls were refused for the `reason`, or have waited for ``timeout`` seconds."""
+        return self._has_refused or self._clock() >= self._since + timeout

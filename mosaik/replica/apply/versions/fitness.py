@@ -1,0 +1,166 @@
+"""How well this node's code suits the schema in force and the data, which decides who should lead.
+
+Theory of operation
+-------------------
+Only the leader runs a `Machine`'s commands, so its code decides which of them work. Each member judges its
+own code, and announces the `Fit` to its peers whenever that changes. `mosaik.services.leadership` moves the
+leadership to a better one.
+
+Code that differs from the schema may be unable to read some rows, and another leader may store such a row at
+any time. So that member keeps searching its rows, in slices. It reads all of them once, and then those that
+have changed. Until the first search has ended, it announces the worst and assumes the best. It is then
+neither given the leadership nor gives that away on a guess, which it might have to take back.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.versions.code import RowSearch
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.wire import CodeFit, Fit
+from mosaik.replica.port import CorePort
+from mosaik.schema.change import Verdict
+from mosaik.storage.page_file import UnreadablePage
+
+#: Seconds of one slice of a search, of the pause after it, and between two searches.
+_SLICE: Final = 0.005
+_SLICE_PAUSE: Final = 0.01
+_SEARCH_PAUSE: Final = 1.0
+
+
+class Fitness:
+    """The `Fit` of this node's code.
+
+    Attributes:
+        misfit: What the code cannot read, such as "Shop.orders holds Status.REFUNDED", or "".
+    """
+
+    def __init__(self, port: CorePort, applier: Applier) -> None:
+        self._port = port
+        self._applier = applier
+        self._loop = asyncio.get_running_loop()
+        #: The spec under which the code was judged, and the result without regard to the rows.
+        self._spec: MachineSpec | None = None
+        self._by_schema = Fit.EXACT
+        self._search: RowSearch | None = None
+        #: The applied index at the start of the last search that has ended.
+        self._searched: int | None = None
+        self._next_search = -inf
+        self._timer: asyncio.TimerHandle | None = None
+        self.misfit = ""
+
+    @property
+    def own(self) -> Fit:
+        """The fit as far as it is known."""
+        return Fit.UNREADABLE if self.misfit else self._by_schema
+
+    def better_voters(self) -> list[bytes]:
+        """Return the bonded voters whose code fits better."""
+        if (own := self.own) is Fit.EXACT:
+            return []
+        return [bond.remote for bond in self._voters() if bond.peer_fit < own]
+
+    def has_equal(self) -> bool:
+        """Return True if the code of some bonded voter fits at least as well."""
+        return any(bond.peer_fit <= self.own for bond in self._voters())
+
+    def _voters(self) -> list[Bond]:
+        view = self._port.view
+        voters = () if view is None else view.configuration.voters
+        return [bond for voter in voters if (bond := self._port.bonds.get(voter.peer)) is not None]
+
+    def poll(self) -> None:
+        """Do `announce`, and have a peer with better code lead."""
+        self.announce()
+        view = self._port.view
+        if view is not None and view.is_leader and self.better_voters():
+            self._port.on_outranked()
+
+    def announce(self) -> None:
+        """Judge the code by the applied state, and tell the peers of a change."""
+        self._follow_state()
+        is_unchecked = self._search is not None and self._searched is None
+        announced = Fit.UNREADABLE if is_unchecked else self.own
+        for bond in self._port.bonds:
+            if bond.announced_fit is not announced:
+                bond.announced_fit = announced
+                bond.send(CodeFit(announced))
+
+    def on_read_failed(self, misfit: str) -> None:
+        """Note a value that a command has met before the search did."""
+        self._follow_state()
+        self.misfit = self.misfit or misfit
+        self._port.wake()
+
+    def _follow_state(self) -> None:
+        applier = self._applier
+        if applier.is_suspended or applier.is_stopped:
+            self.stop()
+            return
+        if applier.machine_spec is not self._spec:
+            self._judge(applier.machine_spec)
+        is_due = self._search is not None and self._searched != applier.applied
+        if is_due and self._timer is None and applier.is_readable:
+            self._timer = self._loop.call_at(
+                max(self._next_search, self._loop.time()), self._port.guarded, self._start_search
+            )
+
+    def _judge(self, spec: MachineSpec) -> None:
+        self.stop()
+        code = self._applier.code
+        self._spec, self._by_schema, self.misfit = spec, Fit.EXACT, ""
+        if self._applier.mismatch is not None:
+            self._by_schema = Fit.UNREADABLE
+            return
+        # Every member runs the commands of a plain `StateMachine`, so it does not matter who leads.
+        if not spec.is_of_machine or (spec.version == code.version and not code.has_changes(spec)):
+            return
+        verdicts = {each.verdict for each in code.compare(spec)}
+        if Verdict.ADDITION in verdicts:
+            self._by_schema = Fit.NEEDS_ADDITION
+        elif Verdict.NARROWING in verdicts:
+            self._by_schema = Fit.NARROWER
+        if Verdict.NARROWING in verdicts:
+            self._search = code.search_rows(spec, None)
+
+    def _start_search(self) -> None:
+        assert self._search is not None
+        self._timer = None
+        if self._applier.is_readable:
+            self._run_slice(self._search.steps(), self._applier.applied)
+
+    def _run_slice(self, steps: Iterator[None], index: int) -> None:
+        assert self._search is not None
+        try:
+            has_ended = self._applier.isolation.run(run_slice, steps)
+        except UnreadablePage:  # The node rebuilds its rows, and then searches again.
+            self.stop()
+            return
+        if not has_ended:
+            self._timer = self._loop.call_later(
+                _SLICE_PAUSE, self._port.guarded, lambda: self._run_slice(steps, index)
+            )
+            return
+        found = self._search.found
+        self.misfit = found.without_key if found else ""
+        self._timer, self._searched = None, index
+        self._next_search = self._loop.time() + _SEARCH_PAUSE
+        self.poll()
+
+    def stop(self) -> None:
+        """End the search, and release its rows. The next `poll` judges the code again."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._spec = self._search = self._searched = self._timer = None
+        self._next_search = -inf
+
+
+def run_slice(steps: Iterator[None]) -> bool:
+    """Advance a search for one slice. Return True if it has ended."""
+    deadline = time.perf_counter() + _SLICE
+    return not any(time.perf_counter() > deadline for _ in steps)

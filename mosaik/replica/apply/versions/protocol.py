@@ -1,0 +1,57 @@
+"""The group's protocol version, which tells a leader the forms of log entry that every member can apply.
+
+Theory of operation
+-------------------
+A release that adds a form of log entry also adds a version of the bond protocol, so each bond shows what its
+peer can apply. That is not enough while a member is down. As with etcd's cluster version, the leader
+records the lowest version of all members in the log, once it has a bond with each. Learners and observers
+count. `Activation` appends it as a part of the `MachineSpec`, and no leader of this release lowers it.
+
+**It is a permission to write, and not a mode.** The node that builds an entry asks `GroupProtocol.allows`.
+The entry itself says what it means, and a replica never consults the version. Older code ignores the spec,
+so a group can go back to that code until it has used a feature.
+
+An older member may thus appear after the spec, by a rollback or by joining. While it is bonded, nothing new
+is allowed. But it may find such entries in the log, so **each new form must make older code stop with an
+error**, as an unknown enum value or kind of change does. The same goes for a snapshot whose state older code
+would serve wrongly.
+"""
+
+from collections.abc import Iterable
+
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.replica.port import CorePort
+
+
+class GroupProtocol:
+    """Finds the protocol version that all members support. It only reads the port and the applier."""
+
+    def __init__(self, port: CorePort, applier: Applier) -> None:
+        self._port = port
+        self._applier = applier
+        self._own = SUPPORTED.highest
+
+    def allows(self, version: int) -> bool:
+        """Return True if this node may write an entry that needs a protocol version."""
+        return version <= min(self._applier.protocol, self.common_to(self._member_bonds()))
+
+    @property
+    def is_newest(self) -> bool:
+        """True if this node knows no later version than the recorded one."""
+        return self._applier.protocol >= self._own
+
+    def to_record(self) -> int:
+        """Return the version for the next spec. The caller checks that every member has a bond."""
+        return max(self._applier.protocol, self.common_to(self._member_bonds()))
+
+    def common_to(self, bonds: Iterable[Bond]) -> int:
+        """Return the newest version that this node and the peers of these bonds speak."""
+        return min((bond.protocol_version for bond in bonds), default=self._own)
+
+    def _member_bonds(self) -> list[Bond]:
+        view = self._port.view
+        members = view.configuration.members if view is not None else ()
+        bonds = [self._port.bonds.get(member.replica.peer) for member in members]
+        return [bond for bond in bonds if bond is not None]

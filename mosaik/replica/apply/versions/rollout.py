@@ -1,0 +1,88 @@
+"""`Rollout`: the schemas that the members' code declares, compared with each other and with the log."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.replica.apply.versions.code import MachineCode
+from mosaik.schema.change import Verdict
+from mosaik.schema.spec import structure_of
+
+_MAX_NAMED: Final = 3
+
+
+class Rollout:
+    """The declarations of the connected members, this node among them, while ``spec`` is in force.
+
+    A member declares nothing if it runs a plain `StateMachine`.
+    """
+
+    def __init__(
+        self,
+        code: MachineCode,
+        spec: MachineSpec,
+        declared: Mapping[PeerId, MachineSpec | None],
+    ) -> None:
+        self._code = code
+        self._spec = spec
+        self._declared = {peer: each for peer, each in declared.items() if each is not None}
+        self._structures = {peer: structure_of(each) for peer, each in self._declared.items()}
+
+    @property
+    def is_unanimous(self) -> bool:
+        """True if all that declare a schema declare the same one, apart from its defaults."""
+        return len({*self._structures.values()}) <= 1
+
+    @property
+    def has_changes(self) -> bool:
+        """True if some member has a change that is not recorded."""
+        return self._code.has_changes(self._spec) or not self.is_unanimous
+
+    def describe_obstacles(self) -> str:
+        """Say which members keep this node's changes from being recorded, or return ""."""
+        return "" if self.is_unanimous else self._describe_differences()
+
+    def describe_conflict(self) -> str:
+        """Describe a difference that is more than a rollout in progress, or return ""."""
+        if len({*self._structures.values()} - {structure_of(self._spec)}) > 1:
+            return self._describe_differences()
+        return ""
+
+    def _describe_differences(self) -> str:
+        own = self._code.declaration
+        assert own is not None
+        by_structure: dict[object, list[PeerId]] = {}
+        for peer, structure in self._structures.items():
+            by_structure.setdefault(structure, []).append(peer)
+        like_own = by_structure.pop(structure_of(own), [])
+        text = "; ".join(map(self._describe_members, [*by_structure.values()][:_MAX_NAMED]))
+        if like_own and structure_of(own) == structure_of(self._spec):
+            # The others differ because they are ahead, so it is these that a rollout waits for.
+            verb = "has" if len(like_own) == 1 else "have"
+            return f"{_names(like_own)} still {verb} the code in force, but {text}"
+        return text
+
+    def _describe_members(self, peers: list[PeerId]) -> str:
+        """Say how members that declare one schema differ from this node."""
+        declared = self._declared[peers[0]]
+        s = "s" if len(peers) == 1 else ""
+        if declared.version != self._code.version:
+            return f"{_names(peers)} run{s} version {declared.version}"
+        changes = self._code.compare(declared)
+        lacking = [each.text for each in changes if each.verdict is Verdict.ADDITION]
+        # The comparison takes what only the member has for something that this code has removed.
+        others = [each.subject for each in changes if each.subject and each.text not in lacking]
+        parts = [
+            f"{verb} {', '.join(names[:_MAX_NAMED]):.300}"
+            for verb, names in ((f"lack{s}", lacking), (f"differ{s} in", others))
+            if names
+        ]
+        return f"{_names(peers)} {' and '.join(parts) or f'declare{s} another schema'}"
+
+
+def _names(peers: list[PeerId]) -> str:
+    names = sorted(peer.short for peer in peers)
+    if len(names) > _MAX_NAMED + 1:
+        names[_MAX_NAMED:] = [f"{len(names) - _MAX_NAMED} others"]
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

@@ -1,0 +1,255 @@
+"""An established bond, and the table of a group's bonds."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from mosaik.consensus import Outgoing
+from mosaik.errors import GroupTerminated
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.replica.bonds import interface
+from mosaik.replica.bonds.connection import SharedConnection
+from mosaik.replica.bonds.interface import BondTermination
+from mosaik.replica.bonds.wire import (
+    BondMessage,
+    Fit,
+    Goodbye,
+    MachineInfo,
+    PeerBonded,
+    Raft,
+    Receiving,
+    bond_codec,
+)
+from mosaik.replica.calls.results import Pending, Watch
+from mosaik.replica.identity.config import ConsensusConfig
+from mosaik.transport.contract import CloseReason, Link
+
+
+class PartialMessage(NamedTuple):
+    """A local event, never sent on the wire: a part of a large message has arrived."""
+
+
+#: What a bond delivers to its listener.
+BondEvent = BondMessage | PartialMessage
+
+
+class Bond(interface.Bond):
+    """A bond, with the methods by which the group talks to the peer."""
+
+    def __init__(
+        self,
+        link: Link,
+        shared: SharedConnection,
+        entry: SignedPeerEntry,
+        protocol_version: int,
+        machine: MachineInfo,
+        config: ConsensusConfig,
+        on_message: Callable[[Bond, BondEvent], None],
+        on_end: Callable[[Bond, BondTermination], None],
+    ) -> None:
+        self._link = link
+        self._entry = entry
+        self._on_message = on_message
+        self._termination: BondTermination | None = None
+        self._waiters: list[Pending[BondTermination]] = []
+        self._loop = asyncio.get_running_loop()
+        self.remote: PeerId = link.remote
+        self.formed_at = self._loop.time()
+        self.protocol_version = protocol_version
+        self.machine = machine
+        #: The schema of the peer's `Machine`. It is None until that has arrived, and if the peer states none.
+        self.declaration: MachineSpec | None = None
+        #: Why an upgrade has failed, as this node has last told the peer, and as the peer has told it.
+        self.announced_failure = ""
+        self.peer_failure = ""
+        #: Likewise for the fit of the code.
+        self.announced_fit = self.peer_fit = Fit.EXACT
+        self._shared = shared
+        shared.monitor(link, self, config)
+
+        def closed(code: int, reason: str, died: bool) -> None:
+            self._finish(
+                BondTermination(code, reason, died or code == CloseReason.GRACEFUL_SHUTDOWN)
+            )
+            shared.release(link)
+            on_end(self, self._termination or BondTermination(code, reason, died))
+
+        link.on_close = closed
+        link.on_frame = self._on_frame
+
+    @property
+    def awaits_declaration(self) -> bool:
+        """True until the peer's `Declaration` has arrived, if it sends one."""
+        return bool(self.machine.declared) and self.declaration is None
+
+    @property
+    def id(self) -> Digest:
+        return Digest.hash(b"mosaik group bond id 1", self._link.binding)
+
+    def peer(self) -> SignedPeerEntry:
+        if self._shared.entry.entry.is_newer_than(self._entry.entry):
+            return self._shared.entry
+        return self._entry
+
+    def update(self, entry: SignedPeerEntry) -> bool:
+        """Replace the peer's entry. Return False unless ``entry`` is a newer one of the same peer."""
+        if entry.entry.peer != self.remote or not entry.entry.is_newer_than(self.peer().entry):
+            return False
+        self._entry = entry
+        return True
+
+    def reconfigure(self, config: ConsensusConfig) -> None:
+        """Apply the group's changed settings to the heartbeat."""
+        if not self.is_terminated:
+            self._shared.monitor(self._link, self, config)
+
+    def watch_silence(self, timeout: float, on_silence: Callable[[], None]) -> None:
+        """Call ``on_silence`` when the shared connection has been silent for ``timeout`` seconds."""
+        self._shared.watch(self._link, timeout, on_silence)
+
+    def unwatch_silence(self) -> float:
+        """Undo `watch_silence`. Return the event loop's time at which the peer was last heard."""
+        self._shared.unwatch(self._link)
+        return self._shared.streams.last_heard
+
+    def introduce(self, other: SignedPeerEntry) -> None:
+        """Tell the peer about another member with which this node has a bond."""
+        self._shared.introduce(other)
+        self.send(PeerBonded(other.entry.peer))
+
+    @property
+    def backlog(self) -> int:
+        return self._link.backlog
+
+    def send(self, message: BondMessage) -> None:
+        """Queue a protocol message. Do nothing if the bond has ended."""
+        self._link.send(bond_codec.encode(message))
+
+    def _on_frame(self, frame: bytes) -> None:
+        message = bond_codec.decode(frame)
+        if isinstance(message, Goodbye):
+            self._finish(
+                BondTermination(
+                    CloseReason.GRACEFUL_SHUTDOWN,
+                    message.reason,
+                    died=True,
+                    departed=True,
+                    has_left_nothing=message.has_left_nothing,
+                )
+            )
+            self._link.close(CloseReason.SUCCESS, "goodbye")
+        else:
+            self._on_message(self, message)
+
+    def on_partial_message(self) -> None:
+        """Tell the peer and the group that a large message is arriving."""
+        self.send(Receiving())
+        self._on_message(self, PartialMessage())
+
+    def on_timeout(self) -> None:
+        self.end(CloseReason.TIMEOUT, "the peer missed too many heartbeats")
+
+    @property
+    def is_terminated(self) -> bool:
+        return self._termination is not None or self._link.closed
+
+    def terminated(self) -> Pending[BondTermination]:
+        pending: Pending[BondTermination] = Pending(loop=self._loop)
+        if self._termination is not None:
+            pending.set_result(self._termination)
+        else:
+            self._waiters.append(pending)
+        return pending
+
+    def end(self, code: CloseReason, reason: str) -> None:
+        """Close the link with a close code. The link's callback then completes the termination."""
+        self._link.close(code, reason)
+
+    def depart(self, reason: str, *, has_left_nothing: bool = False) -> None:
+        """Send a goodbye and close the link."""
+        self.send(Goodbye(reason, has_left_nothing))
+        self.end(CloseReason.GRACEFUL_SHUTDOWN, reason)
+
+    def close(self, reason: str = "closed by the application") -> Pending[BondTermination]:
+        ended = self.terminated()
+        self.end(CloseReason.SUCCESS, reason)
+        return ended
+
+    def _finish(self, termination: BondTermination) -> None:
+        if self._termination is not None:
+            return
+        self._termination = termination
+        waiters, self._waiters = self._waiters, []
+        for pending in waiters:
+            if not pending.done():
+                pending.set_result(termination)
+
+    def __repr__(self) -> str:
+        state = f"ended {self._termination.code}" if self._termination else "open"
+        return f"<Bond {self.remote.short} {state}>"
+
+
+class Bonds(interface.Bonds):
+    """The bonds of one group, as the group itself reads them."""
+
+    __slots__ = ("_by_peer", "_count")
+
+    def __init__(self) -> None:
+        self._by_peer: dict[bytes, Bond] = {}
+        self._count = Watch(0)
+        self.refused: Counter[str] = Counter()
+
+    def __len__(self) -> int:
+        return len(self._by_peer)
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._by_peer
+
+    def contains_peer(self, peer: bytes) -> bool:
+        return peer in self._by_peer
+
+    def get(self, peer: bytes) -> Bond | None:
+        return self._by_peer.get(peer)
+
+    def __iter__(self) -> Iterator[Bond]:
+        return iter([self._by_peer[peer] for peer in sorted(self._by_peer)])
+
+    def changed(self) -> Pending[int]:
+        before = self._count.value
+        return self._count.until(lambda count: count != before)
+
+
+class BondTable(Bonds):
+    """The mutable form of `Bonds`, which the mesh maintains."""
+
+    __slots__ = ()
+
+    def add(self, bond: Bond) -> None:
+        """Add a bond, replacing any other with the same peer."""
+        self._by_peer[bond.remote] = bond
+        self._count.set(len(self._by_peer))
+
+    def remove(self, bond: Bond) -> bool:
+        """Remove a bond. Return False if it was already removed or replaced."""
+        if self._by_peer.get(bond.remote) is not bond:
+            return False
+        del self._by_peer[bond.remote]
+        self._count.set(len(self._by_peer))
+        return True
+
+    def send(self, messages: Iterable[Outgoing]) -> None:
+        """Send messages of the consensus core. Those for a peer without a bond are dropped."""
+        for outgoing in messages:
+            bond = self._by_peer.get(outgoing.peer)
+            if bond is not None:
+                bond.send(Raft(outgoing.envelope))
+
+    def end(self, error: Callable[[], GroupTerminated]) -> None:
+        """Fail the waiters of `changed`, because the group has ended."""
+        self._count.end(error)

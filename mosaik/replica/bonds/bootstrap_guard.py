@@ -1,0 +1,319 @@
+"""The guard that keeps a node without a log from bootstrapping a second cluster.
+
+Theory of operation
+-------------------
+The consensus core sees only bonded peers. Before each step of a replica without a log, the guard
+summarizes what else the node knows in a gate:
+
+* *Isolated*: the node has bootstrap addresses of other nodes, none has answered, and
+  ``bootstrap_expect`` is not set. The node does not bootstrap alone.
+* *Closed*: a peer may be running the group and has not been verified yet. Either the first dial of
+  a bootstrap address or the first search by mDNS is in progress, or the peer is a *claimant*: its
+  entry lists this group or another of its family (see `comparison`). Any node can list any group,
+  and entries outlive their nodes, so this closes the gate only for the first `CLAIM_TIMEOUT`
+  seconds. There are three exceptions. A handshake may still wait behind those of many other groups.
+  The operator chose the nodes at the bootstrap addresses, so the gate stays closed while such a
+  claimant is connected and has not failed the key proof. And every member refuses a node that lacks
+  the group's tickets, so that node waits for all claimants until it has the tickets.
+* *Closed permanently*: a peer has proved that it runs the same machine under the same key with
+  other parameters, validators or commands. The node may still join its own group. If no peer offers
+  that, the group ends with `GroupMismatch`.
+* *Closed by an unserved log*: the store holds a log with commands and the same key or machine, and no
+  group on this node runs it. The key or the machine has probably changed. If nothing else prevents the
+  bootstrap, and the log is still unserved `JOIN_TIMEOUT` seconds later, the group ends with
+  `StorageMismatch`.
+* *Closed by an earlier cluster*: the database server, the snapshot store or the backup already holds data
+  of this group (see `mosaik.replica.log.earlier_cluster`). The group ends in the same way.
+
+The guard never stops a node that has a log. For such a node it logs each mismatch once, and each
+setting that differs from the one recorded in the log.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Mapping
+from shlex import quote
+from typing import Final
+
+from mosaik.consensus import BootstrapGate, BootstrapProgress, View
+from mosaik.discovery import BootstrapStatus
+from mosaik.encoding.digest import short
+from mosaik.errors import GroupMismatch, InvalidTicket, StorageMismatch
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import GroupSettings
+from mosaik.replica.bonds.mesh import Mesh
+from mosaik.replica.identity.config import SETTINGS, GroupConfig, Observer
+from mosaik.replica.node import HostNode
+from mosaik.storage import LogIdentity
+from mosaik.storage.data_dir.manifest import without_secrets
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds for which unverified peers can delay a bootstrap: one dial and one handshake.
+CLAIM_TIMEOUT: Final = 7.0
+#: Seconds that the application has to join the groups of the store's other logs.
+JOIN_TIMEOUT: Final = 5.0
+#: The seconds that each other group of the node adds to the time between two polls of the gate.
+_POLL_PER_GROUP: Final = 0.002
+#: The same while a handshake is queued. The bond will cause a step.
+_QUEUED_POLL_PER_GROUP: Final = 0.02
+#: Missing initial voters are logged after this many bootstrap delays.
+_DELAYS_BEFORE_WARNING: Final = 3.0
+
+
+class BootstrapGuard:
+    """The decision whether one group may bootstrap on this node. It logs what the node waits for."""
+
+    def __init__(self, node: HostNode, config: GroupConfig, mesh: Mesh) -> None:
+        self._node = node
+        self._config = config
+        self._mesh = mesh
+        self._loop = asyncio.get_running_loop()
+        self._started_at = self._loop.time()
+        #: When the node first connected to its network. The catalog is empty before that.
+        self._connected_at: float | None = None
+        self._mismatch: GroupMismatch | None = None
+        self._gate = BootstrapGate()
+        self._claimants: list[PeerId] = []
+        self._had_no_log = False
+        self._logged: set[str] = set()
+        self._settings: GroupSettings | None = None
+        self._url = ""
+        self._logs: Mapping[bytes, LogIdentity] = {}
+        self._blocking_logs: list[LogIdentity] = []
+        #: Since when only unserved logs or an earlier cluster have prevented the bootstrap.
+        self._blocked_at: float | None = None
+        #: The refusal, if an earlier cluster was found, and a search that may still find one.
+        self.earlier_cluster: StorageMismatch | None = None
+        self.search: asyncio.Task[StorageMismatch | None] | None = None
+
+    async def stop(self) -> None:
+        search, self.search = self.search, None
+        if search is not None and search.cancel():
+            await asyncio.wait([search])
+
+    def attach(self, url: str, logs_with_commands: Mapping[bytes, LogIdentity]) -> None:
+        """Follow the logs of the store that was just opened."""
+        self._url, self._logs = without_secrets(url), logs_with_commands
+
+    def unserved_logs(self) -> list[LogIdentity]:
+        """Return the store's logs that hold commands and whose groups do not run on this node."""
+        logs = dict(self._logs)  # The writer thread may change it.
+        return [logs[group] for group in sorted(logs.keys() - self._mesh.peering.group_ids())]
+
+    @property
+    def expects_joins(self) -> bool:
+        """True while unserved logs are normal, because the application may still join their groups."""
+        early = self._loop.time() < self._started_at + JOIN_TIMEOUT
+        return early or self._config.consensus.allow_unserved_logs
+
+    def begin(self, *, volatile: bool) -> None:
+        """Record that the store was opened and holds no log."""
+        self._started_at = self._loop.time()
+        expect = self._config.consensus.bootstrap_expect
+        is_observer = isinstance(self._config.consensus.leadership, Observer)
+        if volatile or is_observer or (expect or 1) > 1:
+            return
+        status = self._node.bootstrap_status()
+        seeks_peers = bool(status.addresses) or status.uses_mdns
+        is_alone_on_purpose = expect == 1 and not seeks_peers
+        waits_for_peer = expect is None and seeks_peers
+        if not is_alone_on_purpose and not waits_for_peer:
+            log.warning(
+                "%s: bootstrap_expect is 1, so this node bootstraps a durable group alone if it meets no "
+                "peer. Groups that bootstrap separately cannot be merged once they hold commands; if the "
+                "group has several nodes, set bootstrap_expect to their number",
+                self._config,
+            )
+
+    def next_poll(self, now: float) -> float:
+        """Return the earliest time at which a replica without a log or quorum steps without an input.
+
+        This bounds the work of many groups that all wait for their peers.
+        """
+        per_group = _QUEUED_POLL_PER_GROUP if self._mesh.has_queued else _POLL_PER_GROUP
+        return now + per_group * (len(self._mesh.peering.group_ids()) - 1)
+
+    def gate(self) -> BootstrapGate:
+        now, status = self._loop.time(), self._node.bootstrap_status()
+        unreached = bool(status.addresses) and not status.is_reached
+        if self._connected_at is None and not unreached:
+            self._connected_at = now
+        early = now < max(self._started_at, self._connected_at or self._started_at) + CLAIM_TIMEOUT
+        self._mismatch = self._mismatch or self._mesh.mismatch()
+        self._claimants = self._blocking_claimants(status, early=early)
+        dialling = early and (status.is_searching or (unreached and status.is_dialling))
+        key, machine = self._config.key.lineage, self._config.components["machine"]
+        logs = [] if self._config.consensus.allow_unserved_logs else self.unserved_logs()
+        self._blocking_logs = [each for each in logs if each.key == key or each.machine == machine]
+        if self.search is not None and self.search.done():
+            if not self.search.cancelled():
+                self.earlier_cluster = self.earlier_cluster or self.search.result()
+            self.search = None
+        may_have_data = self._blocking_logs or self.earlier_cluster or self.search
+        self._gate = BootstrapGate(
+            closed=bool(dialling or self._claimants or self._mismatch or may_have_data),
+            isolated=unreached and self._config.consensus.bootstrap_expect is None,
+        )
+        return self._gate
+
+    def _blocking_claimants(self, status: BootstrapStatus, *, early: bool) -> list[PeerId]:
+        claimants = self._mesh.claimants()
+        if early or not claimants or not self._has_tickets():
+            return claimants
+        return [peer for peer in claimants if peer in status.peers or self._mesh.is_queued(peer)]
+
+    def _has_tickets(self) -> bool:
+        try:
+            self._config.authorize_peer(self._node.entry().entry, time.time())
+        except InvalidTicket:
+            return False
+        return True
+
+    def after_step(self, view: View) -> None:
+        """Log what the replica waits for, and how its settings differ from its peers'.
+
+        Raises if the replica has no log and no cluster to join while a peer's settings differ, or if it
+        would bootstrap beside an unserved log or an earlier cluster.
+        """
+        mismatches = self._mesh.comparisons.take_new_mismatches()
+        if view.bootstrap_progress is not None:
+            self._mismatch = self._mismatch or next(iter(mismatches), None)
+            self._had_no_log = True
+            self._check_waiting(view.bootstrap_progress)
+            return
+        self._mismatch = None
+        if self.search is not None and view.bootstrapped:
+            self.search.cancel()
+        if self._had_no_log:
+            self._had_no_log = False
+            self._report_ignored_claims(view)
+        for mismatch in mismatches:
+            log.warning("%s: %s. This node has a log and keeps running", self._config, mismatch)
+        settings = view.configuration.settings
+        if settings is not None and settings != self._settings:
+            self._settings = settings
+            if settings.timeouts is None:  # Otherwise it was reconfigured, and differs on purpose.
+                self._compare_settings(settings)
+
+    def _check_waiting(self, waiting: BootstrapProgress) -> None:
+        consensus = self._config.consensus
+        waited = self._loop.time() - self._started_at
+        if waited < consensus.bootstrap_delay + consensus.heartbeat_interval:
+            return
+        if self._mismatch is not None and not waiting.may_join and not self._claimants:
+            raise self._mismatch
+        self._check_existing_data(waiting)
+        if self._gate.isolated and waiting.candidates == 1:
+            addresses = ", ".join(self._node.bootstrap_status().addresses)
+            self._warn_once(
+                "isolated",
+                f"waiting for an answer from a bootstrap address ({addresses}). This node does not bootstrap "
+                "the group alone unless bootstrap_expect=1 is set",
+            )
+        if waited < _DELAYS_BEFORE_WARNING * consensus.bootstrap_delay + consensus.election_timeout:
+            return
+        if self._claimants:
+            peers = _format_peers(self._claimants)
+            self._warn_once(
+                "claimed",
+                f"not bootstrapping yet: waiting for a handshake with {peers}, which may run this group. "
+                "Check that the announced addresses are reachable and that this node has a valid ticket",
+            )
+        elif waiting.expected > 1 and not isinstance(consensus.leadership, Observer):
+            self._warn_once(
+                "expected", _too_few_nodes_message(waiting, waited, consensus.bootstrap_expect or 1)
+            )
+
+    def _check_existing_data(self, waiting: BootstrapProgress) -> None:
+        has_data = self._blocking_logs or self.earlier_cluster
+        if not has_data or isinstance(self._config.consensus.leadership, Observer):
+            self._blocked_at = None
+        elif waiting.may_join or self._claimants:
+            return
+        elif self._blocked_at is None:
+            # The time is kept when a peer leaves: it may have failed for the same reason.
+            if waiting.candidates >= max(waiting.expected, 2 if self._gate.isolated else 1):
+                self._blocked_at = self._loop.time()
+        elif self._loop.time() >= self._blocked_at + JOIN_TIMEOUT:
+            raise self.earlier_cluster or self._refusal(self._blocking_logs)
+
+    def _refusal(self, logs: list[LogIdentity]) -> StorageMismatch:
+        key = self._config.key.lineage
+        first, *_ = logs = sorted(logs, key=lambda each: each.key != key)
+        group, part = short(first.group), "machine" if first.key == key else "key"
+        names = [
+            f"{short(each.group)} (same {'key' if each.key == key else 'machine'})" for each in logs
+        ]
+        data_dir = f" --data-dir {quote(str(self._node.data_dir))}" if self._node.data_dir else ""
+        return StorageMismatch(
+            "not bootstrapping, because the store holds commands of groups that this node does not serve: "
+            f"{format_some(names)}. If the {part} has changed, go back to the old one. If the application "
+            "has several groups, join the existing ones before waiting for a new one. If it joins groups "
+            "on demand, set allow_unserved_logs in ConsensusConfig or [consensus]. "
+            f"To move the log to this {part}, run `mosaik log rebind --group {group}`. "
+            f"To discard a log and its data, run `mosaik log reset "
+            f"{quote(self._url)}{data_dir} --group {group}`. Stop the node before you run a command",
+            part=part,
+            url=self._url,
+        )
+
+    def _report_ignored_claims(self, view: View) -> None:
+        """Warn if the replica has just become an initial voter although unverified peers list the group."""
+        bootstraps = any(voter.peer == self._node.peer for voter in view.configuration.voters)
+        if bootstraps and (claimants := self._mesh.claimants()):
+            self._warn_once(
+                "ignored",
+                f"bootstrapping after no handshake with {_format_peers(claimants)}, which "
+                "may run this group. If so, there are now two clusters; check that the "
+                "announced addresses are reachable",
+            )
+
+    def _compare_settings(self, settings: GroupSettings) -> None:
+        consensus = self._config.consensus
+        recorded = consensus.with_settings(settings)
+        for name in (
+            "max_voters",
+            "on_state_loss",
+            "max_idempotency_keys",
+            "idempotency_period",
+            "read_lease",
+        ):
+            value = getattr(recorded, name)
+            if (own := getattr(consensus, name)) != value:
+                text = f"{name} is {own!r} on this node and {value!r} in the group's log; using {value!r}"
+                remedy = ". `reconfigure` changes it" if name in SETTINGS else ""
+                self._warn_once(name, text + remedy)
+
+    def _warn_once(self, topic: str, text: str) -> None:
+        if topic not in self._logged:
+            self._logged.add(topic)
+            log.warning("%s: %s", self._config, text)
+
+
+def format_some(names: list[str]) -> str:
+    """Join the first few names, and count the others."""
+    return ", ".join(names[:5]) + (f" and {len(names) - 5:,} more" if names[5:] else "")
+
+
+def _format_peers(peers: list[PeerId]) -> str:
+    return format_some([peer.short for peer in peers])
+
+
+def _too_few_nodes_message(waiting: BootstrapProgress, waited: float, own: int) -> str:
+    setting = "bootstrap_expect" if waiting.expected == own else "a peer's bootstrap_expect"
+    hint = (
+        "a peer may have a log whose other voters are down; see that peer's messages"
+        if waiting.may_join
+        else "the others may be down, lack a ticket, or have other bootstrap addresses, "
+        "another key or another state machine"
+    )
+    if waiting.mixed and not waiting.may_join:
+        hint = (
+            "in-memory nodes do not count while a durable one is present; start more durable nodes"
+        )
+    return (
+        f"not bootstrapped after {waited:.0f} s: {waiting.candidates} of the {waiting.expected} nodes "
+        f"that {setting} asks for have met; {hint}"
+    )

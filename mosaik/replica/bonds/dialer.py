@@ -1,0 +1,219 @@
+"""Limits on outgoing connections: per address, per shared connection, and for unverified peers.
+
+Theory of operation
+-------------------
+**Dial limits.** All groups of a node share one connection per peer, so only one group dials an
+address at a time. The others then use its connection or, if the dial failed, skip the address.
+
+**Pacing.** A new bond wakes its group, which may then bootstrap, elect a leader or catch up. If a
+thousand groups did so at once, they would delay each other beyond their timeouts and start again,
+without end. So a group dials on a shared connection only in its turn, and keeps the turn until the
+new bond has had its effect (`BondPacer`). Only groups that both nodes run ask for a turn, and a group
+that needs further peers ends its turn. So neither an absent node nor the order in which the nodes join
+their groups holds up the queue. A group never waits for a turn to complete its mesh, because it may
+hold a turn on another connection that cannot end before then. Every turn also has a timeout.
+
+**Peer search.** An *unverified* peer lists the group in its entry but has not proved the key. Any
+node in the network can create any number of such entries, with addresses that take seconds to time
+out. So `PeerSearch` dials only a few unverified peers at a time, and one address per attempt. It
+picks them at random, so that an attacker cannot get ahead in the queue. Half of the picks go to
+peers that discovery is connected to, if there are any: those certainly exist, and a new node has
+often entered the network through a member.
+
+An attacker also controls how much work it takes to scan the catalog and verify tickets. The search
+therefore uses at most a tenth of the event loop's time.
+"""
+
+import asyncio
+import contextlib
+import math
+import random
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable
+from typing import Final, NamedTuple
+
+from mosaik._util.pacing import Backoff, TurnQueue, jittered, run_scans
+from mosaik.consensus import View
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.replica.identity.config import ConsensusConfig
+
+#: Seconds for which the failure of a dial also counts for the groups that would repeat it.
+_FAILURE_MEMORY: Final = 0.02
+
+
+class DialLimit:
+    """The dial limit of one address of one peer. ``turn`` is held during a dial and its handshake."""
+
+    def __init__(self) -> None:
+        self.turn: Final = asyncio.Lock()
+        self._failed_at = -math.inf
+
+    def record_failure(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._failed_at = loop.time()
+        loop.call_later(_FAILURE_MEMORY, lambda: self)  # `Peering` holds it only weakly.
+
+    def has_failed_since(self, time: float) -> bool:
+        """Return True if a dial failed after, or just before, this time of the event loop."""
+        return self._failed_at > time - _FAILURE_MEMORY
+
+
+#: Seconds between two checks whether a new bond has had its effect.
+_SETTLE_POLL: Final = 0.05
+
+
+class BondPacer:
+    """The turns of one group's dials on shared connections.
+
+    ``view`` returns None while the replica's log is not open. The peers in ``unheard`` have sent
+    nothing on their newest bond, so their log may not be open yet.
+    """
+
+    def __init__(
+        self,
+        config: ConsensusConfig,
+        bonded: Callable[[], Collection[PeerId]],
+        view: Callable[[], View | None],
+    ) -> None:
+        self._timeout = config.bootstrap_delay + config.election_timeout
+        self._bonded = bonded
+        self._view = view
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[PeerId, asyncio.Event] = {}
+        self._exempt: set[PeerId] = set()
+        self.unheard: Final[set[PeerId]] = set()
+
+    @contextlib.asynccontextmanager
+    async def turn(self, queue: TurnQueue, peer: PeerId) -> AsyncGenerator[None]:
+        """Wait for a turn to dial ``peer``. If the block forms a bond, the turn outlasts it."""
+        started = self._waiting[peer] = asyncio.Event()
+        if peer in self._exempt:
+            started.set()
+        else:
+            queue.add(started.set, self._timeout)
+        try:
+            await started.wait()
+            yield
+        finally:
+            del self._waiting[peer]
+            self._exempt.discard(peer)
+            self._end_when_settled(queue, started.set, peer)
+
+    def exempt(self, peer: PeerId) -> None:
+        """Let the next dial of ``peer`` skip the queue, because it completes the mesh."""
+        self._exempt.add(peer)
+        if peer in self._waiting:
+            self._waiting[peer].set()
+
+    def on_bonded(self, peer: PeerId) -> None:
+        """Record a new bond, which either side may have dialled."""
+        self._exempt.discard(peer)
+        self.unheard.add(peer)
+        if peer in self._waiting:
+            self._waiting[peer].set()
+
+    def _end_when_settled(self, queue: TurnQueue, wake: Callable[[], None], peer: PeerId) -> None:
+        if queue.has_turn(wake) and self._is_settling(peer):
+            # Poll, because no single event covers the log, the core and the bonds.
+            self._loop.call_later(_SETTLE_POLL, self._end_when_settled, queue, wake, peer)
+        else:
+            queue.remove(wake)
+
+    def _is_settling(self, peer: PeerId) -> bool:
+        """Return True if the bond with ``peer`` is about to cause work, or is causing it."""
+        bonded, view = self._bonded(), self._view()
+        if peer not in bonded:
+            return False
+        if view is None or peer in self.unheard:
+            return True
+        if view.bootstrap_progress is not None:
+            return len(bonded) + 1 >= view.bootstrap_progress.expected
+        has_quorum = len(bonded) >= len(view.configuration.voters) // 2
+        return has_quorum and not (view.online and view.bootstrapped)
+
+
+#: The most concurrent attempts on unverified peers.
+MAX_ATTEMPTS: Final = 16
+#: Seconds for which a failed attempt keeps its slot. Without this delay, addresses that refuse at
+#: once would be dialled in a busy loop.
+FAILURE_DELAY: Final = 0.2
+#: Seconds before a failed dial is retried. The delay doubles up to the maximum.
+MIN_BACKOFF: Final = 0.05
+MAX_BACKOFF: Final = 2.0
+
+
+class _RetryState(NamedTuple):
+    """The number of attempts on a peer, and the event loop's time at which the next one is due."""
+
+    attempts: int
+    due: float
+    backoff: Backoff
+
+
+class PeerSearch:
+    """The scheduler of dials to unverified peers.
+
+    ``candidates`` is called before each attempt. ``admits`` checks a peer's tickets, which may be slow.
+    ``attempt`` dials one address, and returns True if there is a bond afterwards.
+    """
+
+    def __init__(
+        self,
+        candidates: Callable[[], Iterable[SignedPeerEntry]],
+        neighbours: Callable[[], Collection[PeerId]],
+        admits: Callable[[SignedPeerEntry], bool],
+        attempt: Callable[[PeerId, str], Awaitable[bool]],
+    ) -> None:
+        self._candidates = candidates
+        self._neighbours = neighbours
+        self._admits = admits
+        self._attempt = attempt
+        self._retries: dict[PeerId, _RetryState] = {}
+        self._tasks: dict[PeerId, asyncio.Task[None]] = {}
+        self._awake = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+
+    def wake(self) -> None:
+        """Re-examine the candidates, because they may have changed."""
+        self._awake.set()
+
+    async def run(self) -> None:
+        await run_scans(self._start_next, self._awake, self._tasks.values())
+
+    def _start_next(self) -> float | None:
+        """Start an attempt if one is due. Return the seconds until the next, or None if there is none."""
+        if len(self._tasks) >= MAX_ATTEMPTS:
+            return None
+        now = self._loop.time()
+        waiting = [each for each in self._candidates() if each.entry.peer not in self._tasks]
+        peers = (each.entry.peer for each in waiting)
+        self._retries = {peer: self._retries[peer] for peer in peers if peer in self._retries}
+        due = [each for each in waiting if self._due(each) <= now]
+        if not due:
+            return min((self._due(each) - now for each in waiting), default=None)
+        neighbours = self._neighbours()
+        connected = [each for each in due if each.entry.peer in neighbours]
+        # The choice only spreads the attempts; it needs no secure randomness.
+        chosen = random.choice(random.choice((connected, due)) or due)  # noqa: S311
+        if not self._admits(chosen):
+            return 0.0
+        peer = chosen.entry.peer
+        retry = self._retries.pop(peer, _RetryState(0, 0.0, Backoff(MIN_BACKOFF, MAX_BACKOFF)))
+        name = f"mosaik search {peer.short}"
+        self._tasks[peer] = self._loop.create_task(self._run_attempt(chosen, retry), name=name)
+        return 0.0
+
+    def _due(self, candidate: SignedPeerEntry) -> float:
+        retry = self._retries.get(candidate.entry.peer)
+        return 0.0 if retry is None else retry.due
+
+    async def _run_attempt(self, candidate: SignedPeerEntry, retry: _RetryState) -> None:
+        peer, addresses, attempts = candidate.entry.peer, candidate.entry.addresses, retry.attempts
+        try:
+            if not addresses or not await self._attempt(peer, addresses[attempts % len(addresses)]):
+                await asyncio.sleep(FAILURE_DELAY)  # Keep the slot, to avoid a busy loop.
+        finally:
+            due = self._loop.time() + jittered(retry.backoff.next())
+            self._retries[peer] = _RetryState(attempts + 1, due, retry.backoff)
+            del self._tasks[peer]
+            self._awake.set()

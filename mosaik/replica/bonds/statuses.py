@@ -1,0 +1,116 @@
+"""The exchange of status between bonded members, for reports.
+
+Only the leader knows each member's match index, and only a member knows that its own disk is full.
+A node therefore asks its peers when an operator wants a report. Nothing is sent otherwise. Each bond
+has at most one unanswered request, which all callers share. The replies never influence consensus.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik.primitives.peer import PeerEntry
+from mosaik.replica.bonds.bond import Bond, Bonds
+from mosaik.replica.bonds.wire import StatusReply, StatusRequest
+
+#: Seconds for which callers wait for the reply to a request.
+REPLY_TIMEOUT: Final = 0.5
+#: Seconds after which a reply is out of date, and after which a peer without one counts as silent.
+_MAX_AGE: Final = 2.0
+#: The most disconnected peers whose addresses are remembered.
+_MAX_REMEMBERED: Final = 256
+
+
+@dataclass(slots=True)
+class _Exchange:
+    asked_at: float
+    answered: asyncio.Future[None]
+    reply: StatusReply | None = None
+    replied_at: float = 0.0
+
+
+class PeerStatuses:
+    """What the peers of one group last said about themselves. It answers only once ``describe`` is set."""
+
+    def __init__(self, bonds: Bonds) -> None:
+        self._bonds = bonds
+        self._loop = asyncio.get_running_loop()
+        self._exchanges: dict[bytes, _Exchange] = {}
+        self._last_entries: dict[bytes, PeerEntry] = {}
+        self.describe: Callable[[], StatusReply] | None = None
+
+    async def refresh(self) -> None:
+        """Ask every bonded peer, and wait until each has replied or is overdue."""
+        await self.wait(self.ask())
+
+    async def probe(self) -> None:
+        """Ask every bonded peer, and wait until each has replied or counts as silent."""
+        self.ask()
+        for peer, answered in [(peer, each.answered) for peer, each in self._exchanges.items()]:
+            while not (answered.done() or self.is_silent(peer)):
+                await asyncio.wait([answered], timeout=REPLY_TIMEOUT)
+
+    def ask(self) -> list[asyncio.Future[None]]:
+        """Ask every bonded peer. Return a future for each reply that is not overdue."""
+        now = self._loop.time()
+        for bond in self._bonds:
+            exchange = self._exchanges.get(bond.remote)
+            if exchange and not exchange.answered.done():
+                continue
+            if exchange is None:
+                self._exchanges[bond.remote] = _Exchange(now, self._loop.create_future())
+            else:
+                exchange.asked_at, exchange.answered = now, self._loop.create_future()
+            bond.send(StatusRequest())
+        exchanges = self._exchanges.values()
+        return [each.answered for each in exchanges if now < each.asked_at + REPLY_TIMEOUT]
+
+    @staticmethod
+    async def wait(replies: list[asyncio.Future[None]]) -> None:
+        """Wait up to `REPLY_TIMEOUT` for the futures that `ask` returned."""
+        if replies:
+            await asyncio.wait(replies, timeout=REPLY_TIMEOUT)
+
+    def on_message(self, bond: Bond, message: StatusRequest | StatusReply) -> None:
+        if isinstance(message, StatusRequest):
+            if self.describe is not None:
+                bond.send(self.describe())
+        elif (exchange := self._exchanges.get(bond.remote)) and not exchange.answered.done():
+            exchange.reply, exchange.replied_at = message, self._loop.time()
+            exchange.answered.set_result(None)
+
+    def on_unbonded(self, bond: Bond) -> None:
+        """Forget a peer's status, but keep its name and addresses: an operator needs them most now."""
+        exchange = self._exchanges.pop(bond.remote, None)
+        if exchange is not None and not exchange.answered.done():
+            exchange.answered.set_result(None)
+        self._last_entries[bond.remote] = replace(bond.peer().entry, groups=frozenset(), tickets=())
+        if len(self._last_entries) > _MAX_REMEMBERED:
+            del self._last_entries[next(iter(self._last_entries))]
+
+    def recent(self, peer: bytes) -> StatusReply | None:
+        """Return the peer's last reply, unless it is out of date."""
+        exchange = self._exchanges.get(peer)
+        if exchange is None or self._loop.time() > exchange.replied_at + _MAX_AGE:
+            return None
+        return exchange.reply
+
+    def release(self, peer: bytes) -> str | None:
+        """Return a bonded peer's version of mosaik, if it has replied."""
+        exchange = self._exchanges.get(peer)
+        return exchange.reply.release if exchange and exchange.reply else None
+
+    def is_silent(self, peer: bytes) -> bool:
+        """Return True if a bonded peer leaves a request unanswered, as a frozen process does."""
+        exchange = self._exchanges.get(peer)
+        if exchange is None or exchange.answered.done():
+            return False
+        return self._loop.time() > exchange.asked_at + _MAX_AGE
+
+    def entry(self, peer: bytes) -> PeerEntry | None:
+        """Return the entry of a peer that is or was bonded."""
+        bond = self._bonds.get(peer)
+        return bond.peer().entry if bond else self._last_entries.get(peer)

@@ -1,0 +1,425 @@
+"""The messages of the bond protocol. Tags and field order are part of the wire format."""
+
+from enum import IntEnum
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from mosaik.consensus import Envelope
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.primitives.machine_spec import (
+    MAX_MACHINE_VERSION,
+    MAX_SPEC_BYTES,
+    MachineVersion,
+    Schema,
+)
+from mosaik.primitives.position import MAX_COUNT, Count
+from mosaik.replica.bonds.versions import VersionRange
+from mosaik.state_machine.protocol.call_health import MAX_REPORTS, CallReport
+
+#: The protocol name with which bonds are dialled. It stays the same across `versions`.
+PROTOCOL: Final = "mosaik/groups/1"
+
+#: Enough for the largest consensus message and its envelope.
+_MAX_MESSAGE: Final = 19 * 1024 * 1024
+#: The size limit of a handshake frame, whose sender has not proved the key yet.
+MAX_HANDSHAKE: Final = 1024 * 1024
+#: The most bytes of a snapshot in one message, and the most that may be requested but not yet sent.
+MAX_SNAPSHOT_CHUNK: Final = 32 * 1024
+MAX_SNAPSHOT_WINDOW: Final = 256 * MAX_SNAPSHOT_CHUNK
+#: The most members whose match index a `StatusReply` carries.
+MAX_STATUS_MEMBERS: Final = 1024
+
+_Id = Annotated[bytes, Meta(min_length=32, max_length=32)]
+#: One proof for each key that the sender accepts.
+_Proofs = Annotated[bytes, Meta(min_length=32, max_length=64)]
+_Entry = Annotated[bytes, Meta(max_length=128 * 1024)]
+#: Limited to printable ASCII, because it appears in log lines.
+_Text = Annotated[str, Meta(max_length=64, pattern=r"\A[ -~]*\Z")]
+
+
+class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
+    """What a node says about its state machine when it bonds; see `mosaik.replica.bonds.schemas`.
+
+    Attributes:
+        version: The newest machine version that its code implements.
+        auto_upgrade: False if it wants newer versions to wait for `Group.upgrade`.
+        digests: The digest of its command schema in each version, starting with version 1. It is
+            empty where the machine has no schema.
+        in_force: The version in force after the last entry that it has applied.
+        cluster_id: Its cluster, if it has verified its schema of that version against the log.
+        declared: The digest of its `Declaration`. It is empty for a `StateMachine`.
+    """
+
+    version: MachineVersion = 1
+    auto_upgrade: bool = True
+    digests: Annotated[tuple[bytes, ...], Meta(max_length=MAX_MACHINE_VERSION)] = ()
+    in_force: MachineVersion = 1
+    cluster_id: Annotated[bytes, Meta(max_length=32)] = b""
+    declared: Annotated[bytes, Meta(max_length=32)] = b""
+
+
+class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
+    """The initiator's first frame.
+
+    ``entry`` is empty on a shared connection, which has sent it. ``own_group`` is set if the initiator
+    runs another group of the same family and requests a `Comparison` instead of a bond.
+    """
+
+    network: _Id
+    group: _Id
+    proof: _Proofs
+    entry: _Entry
+    own_group: _Id | None
+    versions: VersionRange
+    machine: MachineInfo = MachineInfo()
+
+
+class HandshakeEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The acceptor's reply: its proof, its entry and its versions.
+
+    ``schema`` is its command schema of the first machine version in which the two differ, if any.
+    """
+
+    proof: _Proofs
+    entry: _Entry
+    versions: VersionRange
+    machine: MachineInfo = MachineInfo()
+    schema: Schema = ()
+
+
+class Comparison(msgspec.Struct, frozen=True, array_like=True):
+    """The components of the sender's group id; see `mosaik.replica.bonds.comparison`.
+
+    ``proof`` is empty from the initiator, which has sent its own. ``components`` is None if the
+    receiver lacks a ticket that the sender requires.
+    """
+
+    proof: Annotated[bytes, Meta(max_length=64)]
+    components: Annotated[dict[_Text, _Text], Meta(max_length=256)] | None
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """The base class of the messages on an established bond, and on its shared connection."""
+
+
+class Ping(_Message, frozen=True, tag=1):
+    """A heartbeat on an idle connection."""
+
+
+class Pong(_Message, frozen=True, tag=2):
+    """The reply to a `Ping`."""
+
+
+class Goodbye(_Message, frozen=True, tag=3):
+    """The last message of a peer that is closing the group gracefully."""
+
+    reason: str = ""
+    #: True if the sender has left the group and erased its files, so that no purge need wait for it.
+    has_left_nothing: bool = False
+
+
+class EntryUpdate(_Message, frozen=True, tag=4):
+    """The sender's signed entry, sent when it has changed."""
+
+    entry: _Entry
+
+
+class BondFormed(_Message, frozen=True, tag=5):
+    """The signed entry of a peer that the sender has just bonded with."""
+
+    entry: _Entry
+
+
+class PeerBonded(_Message, frozen=True, tag=50):
+    """The id of a peer that the sender has just bonded with. A `BondFormed` has carried its entry."""
+
+    peer: _Id
+
+
+class Quiesce(_Message, frozen=True, tag=51):
+    """The leader's notice that it stops its heartbeats. Its log ends, all committed, at ``index``."""
+
+    cluster_id: _Id
+    term: Count
+    index: Count
+
+
+class Wake(_Message, frozen=True, tag=52):
+    """The notice that the sender is not quiescent, and expects or sends heartbeats."""
+
+
+class KeyProofs(_Message, frozen=True, tag=60):
+    """The sender's current proofs and floor; see `mosaik.replica.rotation`."""
+
+    proofs: _Proofs
+    floor: Count
+
+
+class Raft(_Message, frozen=True, tag=6):
+    """A message of the consensus core."""
+
+    envelope: Envelope
+
+
+class Forward(_Message, frozen=True, tag=7):
+    """A batch of encoded commands for the leader of ``term`` in the cluster ``cluster_id``.
+
+    ``offers`` has their trace contexts; see `mosaik.replica.calls.tracing`.
+    """
+
+    token: int
+    cluster_id: _Id
+    term: int
+    payloads: Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=512)]
+    offers: bytes = b""
+
+
+class ForwardAccepted(_Message, frozen=True, tag=8):
+    """The reply that the next ``count`` commands of a `Forward` were appended in ``term``, from ``first`` on.
+
+    Further replies follow for the rest.
+    """
+
+    token: int
+    first: int
+    term: int
+    count: Annotated[int, Meta(ge=1)]
+
+
+class ForwardRefused(_Message, frozen=True, tag=9):
+    """The reply that the rest of a `Forward` will never be appended. ``retry`` allows resending it."""
+
+    token: int
+    reason: str
+    retry: bool = False
+
+
+class RepairRequest(_Message, frozen=True, tag=10):
+    """A request for entries from index ``first`` on, which are corrupt in the sender's log."""
+
+    first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
+
+
+class RepairResponse(_Message, frozen=True, tag=11):
+    """Encoded entries from index ``first`` on. Without entries, it says that the sender is participating.
+
+    ``is_pruned`` adds that the sender has replaced that entry with a snapshot.
+    """
+
+    first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
+    entries: bytes
+    is_pruned: bool = False
+
+
+class Receiving(_Message, frozen=True, tag=12):
+    """A keep-alive: the sender is receiving a large message, so its replies are delayed."""
+
+
+class SnapshotRequest(_Message, frozen=True, tag=13):
+    """A request for the stored bytes of the snapshot with this digest, from ``offset`` up to ``until``.
+
+    It replaces the sender's previous request. The other messages of the transfer repeat ``token``.
+    """
+
+    token: Count
+    digest: Annotated[bytes, Meta(max_length=64)]
+    offset: Count
+    until: Count
+
+
+class SnapshotCredit(_Message, frozen=True, tag=14):
+    """The extension of a `SnapshotRequest` up to the offset ``until``."""
+
+    token: Count
+    until: Count
+
+
+class SnapshotChunk(_Message, frozen=True, tag=15):
+    """The next bytes of a requested snapshot."""
+
+    token: Count
+    offset: Count
+    data: Annotated[bytes, Meta(min_length=1, max_length=MAX_SNAPSHOT_CHUNK)]
+
+
+class SnapshotRefused(_Message, frozen=True, tag=16):
+    """The reply that no more chunks follow. Without ``retry``, the sender lacks the snapshot."""
+
+    token: Count
+    retry: bool
+
+
+class SnapshotEnd(_Message, frozen=True, tag=17):
+    """The end of a `SnapshotRequest`. ``is_invalid`` says that the bytes failed their verification."""
+
+    token: Count
+    is_invalid: bool = False
+
+
+class SnapshotQuery(_Message, frozen=True, tag=18):
+    """A search for a snapshot that includes the entry at ``index``, because the sender's own is lost."""
+
+    cluster_id: _Id
+    index: Count
+
+
+class SnapshotAvailable(_Message, frozen=True, tag=19):
+    """The reply to a `SnapshotQuery` from a member that has such a snapshot."""
+
+    snapshot: SnapshotRef
+
+
+class UpgradeRequest(_Message, frozen=True, tag=30):
+    """A request that the leader activate the newest machine version that every member runs.
+
+    ``call`` identifies one call of `Group.upgrade`, which repeats its request.
+    """
+
+    call: Annotated[bytes, Meta(max_length=16)]
+
+
+class UpgradeReply(_Message, frozen=True, tag=31):
+    """The leader's reply to an `UpgradeRequest`. A ``refusal`` ends the call."""
+
+    call: Annotated[bytes, Meta(max_length=16)]
+    in_force: MachineVersion
+    is_underway: bool
+    refusal: Annotated[str, Meta(max_length=4096)]
+
+
+class UpgradeFailure(_Message, frozen=True, tag=33):
+    """Why the sender's last upgrade has failed, for the status. It is empty once that no longer holds."""
+
+    summary: Annotated[str, Meta(max_length=4096)]
+
+
+class Fit(IntEnum):
+    """How well a member's code suits the schema in force and the data. Lower is better."""
+
+    EXACT = 0
+    #: It lacks a part of the schema that no row needs.
+    NARROWER = 1
+    #: It has something that is not in force, which its commands may need.
+    NEEDS_ADDITION = 2
+    #: It cannot read some row, or has yet to find out.
+    UNREADABLE = 3
+
+
+class CodeFit(_Message, frozen=True, tag=34):
+    """The `Fit` of the sender's code. Until the first such message on a bond, it is exact."""
+
+    fit: Fit
+
+
+class Declaration(_Message, frozen=True, tag=32):
+    """The schema of the sender's code, as the encoded `MachineSpec` with which it would start a group.
+
+    It is the first message to a peer whose `MachineInfo.declared` is another digest.
+    """
+
+    spec: Annotated[bytes, Meta(max_length=MAX_SPEC_BYTES)]
+
+
+class SnapshotPoint(_Message, frozen=True, tag=20):
+    """The leader's request for a snapshot at ``index``, with the thresholds of its own `SnapshotPolicy`.
+
+    With ``is_check``, it asks every member for a digest instead.
+    """
+
+    index: Count
+    entries: Annotated[int, Meta(ge=1)]
+    size: Annotated[int, Meta(ge=1)]
+    is_check: bool = False
+
+
+class StateDigest(_Message, frozen=True, tag=21):
+    """The digest of the sender's state after the entry ``last``. ``code`` identifies its versions."""
+
+    last: LogId
+    code: _Id
+    digest: _Id
+
+
+class StatusRequest(_Message, frozen=True, tag=40):
+    """A request for the receiver's status; see `mosaik.replica.bonds.statuses`."""
+
+
+class StatusReply(_Message, frozen=True, tag=41):
+    """The sender's status. Only a leader has ``match_indices``. ``problems`` holds `Problem` codes."""
+
+    release: _Text
+    term: Count
+    commit_index: Count
+    applied: Count
+    has_quorum: bool
+    problems: Annotated[tuple[_Text, ...], Meta(max_length=16)]
+    match_indices: Annotated[tuple[tuple[_Id, Count], ...], Meta(max_length=MAX_STATUS_MEMBERS)]
+    draining: bool = False
+    #: Some of the sender's groups and streams that keep a rotation of the key from being finished.
+    old_key_uses: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
+    #: True while the sender restores its state or does its part of a purge, and so should not lead.
+    is_busy: bool = False
+    #: The methods that are close to a limit on the sender, or keep failing there.
+    calls: Annotated[tuple[CallReport, ...], Meta(max_length=2 * MAX_REPORTS)] = ()
+    #: The default quota of a `KeyValue` store that fits the sender's memory. 0 is no limit, None unknown.
+    fitting_quota: Count | None = 0
+
+
+class DrainTasks(_Message, frozen=True, tag=42):
+    """The sender stops within ``grace_ms``, which ends the quorum."""
+
+    grace_ms: Count
+
+
+class TasksDrained(_Message, frozen=True, tag=43):
+    """The reply to `DrainTasks`: the sender runs no task, and starts none while this bond lasts."""
+
+
+SnapshotMessage = (
+    SnapshotRequest
+    | SnapshotCredit
+    | SnapshotChunk
+    | SnapshotRefused
+    | SnapshotEnd
+    | SnapshotQuery
+    | SnapshotAvailable
+)
+
+#: The messages of a shared connection itself, which belong to no group.
+ControlMessage = Ping | Pong | EntryUpdate | BondFormed
+
+BondMessage = (
+    Goodbye
+    | PeerBonded
+    | Quiesce
+    | Wake
+    | KeyProofs
+    | Raft
+    | Forward
+    | ForwardAccepted
+    | ForwardRefused
+    | RepairRequest
+    | RepairResponse
+    | Receiving
+    | UpgradeRequest
+    | UpgradeReply
+    | UpgradeFailure
+    | CodeFit
+    | Declaration
+    | SnapshotMessage
+    | SnapshotPoint
+    | StateDigest
+    | StatusRequest
+    | StatusReply
+    | DrainTasks
+    | TasksDrained
+)
+
+bond_codec: Codec[BondMessage] = PlainCodec(BondMessage, limit=_MAX_MESSAGE)
+control_codec: Codec[ControlMessage] = PlainCodec(ControlMessage, limit=MAX_HANDSHAKE)
+start_codec: Codec[HandshakeStart] = PlainCodec(HandshakeStart, limit=MAX_HANDSHAKE)
+comparison_codec: Codec[Comparison] = PlainCodec(Comparison, limit=MAX_HANDSHAKE)
+end_codec: Codec[HandshakeEnd] = PlainCodec(HandshakeEnd, limit=MAX_HANDSHAKE)

@@ -1,0 +1,32 @@
+"""The result of a `Machine`'s call on its way to the caller."""
+
+from typing import Any
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.replica.calls.results import result_unreadable
+from mosaik.state_machine.protocol.returned import ReturnedReader
+from mosaik.state_machine.values.result_codec import is_error
+
+
+class EncodedAnswer(msgspec.Struct, frozen=True, gc=False):
+    """The result of a `Machine`'s query, encoded for a client."""
+
+    encoded: bytes
+
+
+class EncodedResult(msgspec.Struct, frozen=True, gc=False):
+    """A result or an `ErrorResult` as the leader encoded it. Only the process of its caller decodes it."""
+
+    encoded: bytes
+    index: int
+    returned: ReturnedReader
+
+    def decode(self, command: object) -> Any:
+        """Return the result, or the error of `result_unreadable` if this code cannot read it."""
+        try:
+            return self.returned.read_result(self.encoded, command)
+        except CodecError as error:
+            reason = f"this code cannot read its result: {error}"
+            return result_unreadable(self.index, reason, is_rejected=is_error(self.encoded))

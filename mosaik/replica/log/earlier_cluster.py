@@ -1,0 +1,126 @@
+"""The search for a cluster's data in the places that outlive a node's data directory.
+
+A node that has lost its data directory looks new. If all members have, no peer can tell it of their
+cluster, but a database server, a snapshot store or a continuous backup still can. Each search returns the
+error with which `BootstrapGuard` refuses to bootstrap, or None. None of them keeps the node from
+joining a cluster.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from shlex import quote
+from typing import Final
+
+from mosaik._util.pacing import Backoff
+from mosaik.encoding.digest import short
+from mosaik.errors import UnexpectedStore
+from mosaik.replica.bonds.bootstrap_guard import format_some
+from mosaik.replica.identity.config import GroupConfig
+from mosaik.replica.log.open import OpenedLog
+from mosaik.storage.data_dir.manifest import without_secrets
+from mosaik.storage.snapshots.archive import SnapshotArchive
+
+log = logging.getLogger("mosaik.groups")
+
+Search = Callable[[], Awaitable[UnexpectedStore | None]]
+
+#: Seconds for the first listing of a store. Each further attempt gets that much more.
+_LIST_TIMEOUT: Final = 10.0
+#: Seconds between two attempts. The delay doubles up to the maximum.
+_MIN_BACKOFF: Final = 0.5
+_MAX_BACKOFF: Final = 10.0
+_ADVICE: Final = (
+    "If that cluster is running, check this node's bootstrap addresses. Otherwise start its nodes with "
+    "their data directories, which must persist. If those are lost,"
+)
+
+
+async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedStore | None:
+    """Look for commands with the group's key and machine in the database's other stores."""
+    if not opened.store.is_remote:
+        return None
+    logs = await opened.call(partial(opened.store.sibling_logs, config.family))
+    if not logs:
+        return None
+    stores = [f"{without_secrets(each.url)} (up to index {each.last_index})" for each in logs]
+    url = without_secrets(logs[0].url)
+    problem = (
+        "not bootstrapping a second cluster, because the database already holds this group's log in "
+        f"{format_some(stores)}"
+    )
+    if logs[0].refusal:
+        return UnexpectedStore(
+            f"{problem}, and {logs[0].refusal}", expected=url, found="an empty log"
+        )
+    return UnexpectedStore(
+        f"{problem}. {_ADVICE} run `mosaik log backup {quote(url)} old.backup`, and then, "
+        "with one node's configured URL and an empty DIR, "
+        "`mosaik log restore old.backup URL --data-dir DIR --new-cluster`. To discard the data instead, "
+        f"run `mosaik log reset {quote(url)} --group {short(logs[0].group)}`, and likewise for any "
+        "other of these stores",
+        expected=url,
+        found="an empty log",
+    )
+
+
+async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
+    """Look for any node's snapshots of the group."""
+    url = archive.store.url
+    names = await _list(config, url, "snapshots", archive.names_of_group)
+    if not names:
+        return None
+    return UnexpectedStore(
+        f"not bootstrapping a second cluster, because {url} already holds snapshots of this group: "
+        f"{format_some(names)}. {_ADVICE} restore a backup with `mosaik log restore --new-cluster`. To "
+        "start empty instead, move these snapshots away, or set [snapshots] url to another location",
+        found="an empty log",
+    )
+
+
+async def search_backup(
+    config: GroupConfig, url: str, list_clusters: Callable[[], Awaitable[list[str]]]
+) -> UnexpectedStore | None:
+    """Look for any cluster's continuous backup of the group."""
+    clusters = await _list(config, url, "backup", list_clusters)
+    if not clusters:
+        return None
+    return UnexpectedStore(
+        f"not bootstrapping a second cluster, because {url} already holds a backup of this group, from "
+        f"cluster {format_some(clusters)}. {_ADVICE} run `mosaik log restore {quote(url)} --new-cluster` "
+        "on one node. To start empty instead, set [backup] url to another location",
+        found="an empty log",
+    )
+
+
+async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
+    """Return the first refusal of these searches."""
+    for search in searches:
+        if (refusal := await search()) is not None:
+            return refusal
+    return None
+
+
+async def _list(
+    config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[list[str]]]
+) -> list[str]:
+    """Try until the store answers. An outage that takes all data directories may affect it too."""
+    backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
+    timeout = _LIST_TIMEOUT
+    while True:
+        try:
+            async with asyncio.timeout(timeout):
+                return await call()
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            log.warning(
+                "%s: not bootstrapping until %s can be checked for an earlier cluster's %s: %r. "
+                "Repair that store, or correct [%s] url",
+                config,
+                url,
+                section,
+                error,
+                section,
+            )
+        timeout += _LIST_TIMEOUT
+        await asyncio.sleep(backoff.next())

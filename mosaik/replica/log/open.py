@@ -1,0 +1,456 @@
+"""Opening a group's log, and recovering the state that the consensus core starts from."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
+
+from mosaik.consensus import RecoveredState
+from mosaik.encoding.codec import Codec
+from mosaik.errors import (
+    ConfigError,
+    CorruptEntry,
+    SnapshotUnavailable,
+    StorageClosed,
+    StorageError,
+    StoragePoisoned,
+)
+from mosaik.primitives.encryption import using_keys
+from mosaik.primitives.entry import Entry
+from mosaik.primitives.hard_state import LogId, WriteBatch
+from mosaik.primitives.membership import configuration_codec
+from mosaik.replica.identity.config import GroupConfig
+from mosaik.replica.log.repair_fetch import EntriesCallback
+from mosaik.replica.log.storage_choice import StorageChoice, require_durable_identity
+from mosaik.replica.node import HostNode
+from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.storage import (
+    Capability,
+    Description,
+    GroupLog,
+    LogIdentity,
+    Store,
+    Writer,
+)
+from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
+from mosaik.storage.framework.catalog import rolled_back_error
+from mosaik.storage.framework.state import log_id_of
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.url import is_memory_url
+
+T = TypeVar("T")
+_logger = logging.getLogger("mosaik.groups")
+
+
+#: Limits on the most recent entries that the core starts with in memory.
+_NEWEST_BYTES: Final = 256 * 1024
+_NEWEST_ENTRIES: Final = 1024
+
+
+_locks: Final[WeakValueDictionary[tuple[int, int, str], asyncio.Lock]] = WeakValueDictionary()
+
+
+def _lock_of(writer: Writer, purpose: str) -> asyncio.Lock:
+    """Return a lock that the groups of one store and one event loop share."""
+    key = id(asyncio.get_running_loop()), id(writer.store.shared), purpose
+    return _locks.setdefault(key, asyncio.Lock())
+
+
+def _turn_on(writer: Writer) -> asyncio.Lock:
+    """Return the lock under which the groups of one store submit slow jobs to its writer thread.
+
+    That thread works in order. If a thousand groups start or elect at once, their jobs would otherwise
+    hold up all writes for longer than an election timeout.
+    """
+    return _lock_of(writer, "slow jobs")
+
+
+def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
+    """Read the core's initial state from a log. This reads a few entries and does not scan the log."""
+    hard, snapshot, pruned = log.hard_state, log.snapshot, log.last_pruned.index
+    covered = snapshot.last_included.index if snapshot is not None else 0
+    if pruned > covered:
+        raise SnapshotUnavailable(
+            f"the log is pruned up to index {pruned}, but records no snapshot of those entries; "
+            "restore a backup, or run `mosaik log reset` to rejoin as a new member"
+        )
+    in_snapshot = dict(snapshot.metadata.configs) if snapshot is not None else {}
+    configurations: list[tuple[int, Any]] = []
+    suspect = log.suspect
+    for index in hard.configs:
+        if suspect is not None and index in suspect:
+            continue  # It takes effect again when a leader resends it.
+        if index in in_snapshot:
+            configurations.append((index, in_snapshot[index]))
+            continue
+        if index <= pruned and covered > log.last_id.index:
+            continue  # The snapshot covers a corrupt tail and has two newer configurations.
+        entry = log.get(index)
+        if entry is None:
+            raise CorruptEntry(
+                index, "the configuration entry that the hard state refers to is missing"
+            )
+        configurations.append((index, configuration_codec.decode(entry.payload)))
+    return RecoveredState(
+        peer=peer,
+        hard_state=hard,
+        last_pruned=log.last_pruned,
+        last_id=log.last_id,
+        term_starts=log.term_starts,
+        configurations=configurations,
+        recent_entries=_newest(log),
+        suspect=suspect.end if suspect is not None else 0,
+        suspect_term=log.suspect_term,
+        snapshot=snapshot,
+    )
+
+
+def log_id_at(log: GroupLog[Any], index: int) -> LogId | None:
+    """Return the id of an entry or of the last pruned one, or None if the log does not have it."""
+    if index == log.last_pruned.index:
+        return log.last_pruned
+    entry = log.get(index)
+    return log_id_of(entry) if entry is not None else None
+
+
+def _newest(log: GroupLog[Any]) -> Sequence[Entry[Any]]:
+    """Return a suffix of the log that fits the limits. Sizes are unknown, so halve until it fits."""
+    last = log.last_id.index
+    count = min(_NEWEST_ENTRIES, last - log.last_pruned.index)
+    while count > 0:
+        entries = log.get_range(last - count + 1, last, limit=_NEWEST_BYTES)
+        if entries and entries[-1].index == last:
+            return entries
+        count //= 2
+    return []
+
+
+class OpenedLog:
+    """A group's open log. All blocking operations run on the store's writer thread, in order."""
+
+    def __init__(
+        self,
+        writer: Writer,
+        log: GroupLog[Any],
+        identity: LogIdentity,
+        recovered: RecoveredState,
+        store_check: StoreCheck | None = None,
+    ) -> None:
+        self._store_check = store_check
+        self._term_recorded = store_check is None
+        self._recording: asyncio.Task[None] | None = None
+        self._writer = writer
+        self.storage = log
+        """The underlying log. Use it only inside `call`."""
+        self.read_for_repair = partial(_read_for_repair, writer, identity)
+        self._is_deleted = False
+        self.identity = identity
+        self.recovered = recovered
+        self.volatile = Capability.KILL_SAFE not in writer.store.describe().capabilities
+        """True if the store loses its data when the process dies."""
+        self.logs_with_commands = _logs_with_commands(writer)
+        """The store's logs that hold commands. The writer thread updates it when a log is closed."""
+
+    @property
+    def store(self) -> EngineStore:
+        """The open store that holds the log. Other groups may share it."""
+        return self._writer.store.shared
+
+    def check_duty(self) -> asyncio.Lock:
+        """Return the lock of the one group that calls `check` for all groups of the store."""
+        return _lock_of(self._writer, "checks")
+
+    async def check(self) -> None:
+        """Raise `StorageError` if the store no longer belongs to this node."""
+        await self._writer.call(self.store.check)
+
+    def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
+        self._writer.write(self.storage, batch, done)
+        if not self._term_recorded and (hard := batch.hard_state) is not None:
+            # Record the first new term. From then on, any earlier copy of the store is detectably stale.
+            self._term_recorded = hard.term != self.recovered.hard_state.term
+            if self._term_recorded:
+                self._recording = asyncio.create_task(self._record_term(), name="mosaik manifest")
+
+    async def _record_term(self) -> None:
+        assert self._store_check is not None
+        async with _turn_on(self._writer):
+            with suppress(StorageError):  # The entry is only a lower bound.
+                await self._writer.call(partial(self._store_check.refresh, self.storage))
+
+    def read(
+        self,
+        first: int,
+        last: int,
+        limit: int,
+        done: Callable[[Sequence[Entry[Any]] | StorageError], None],
+    ) -> None:
+        """Read entries after all earlier operations, and call ``done`` with them or the error."""
+
+        def on_result(outcome: Sequence[Entry[Any]] | Exception) -> None:
+            done(_as_storage_error(outcome) if isinstance(outcome, Exception) else outcome)
+
+        self._writer.run(lambda: self.storage.get_range(first, last, limit=limit), on_result)
+
+    def describe(self) -> Description:
+        return self._writer.store.describe()
+
+    async def call(self, work: Callable[[], T]) -> T:
+        """Run a blocking function on the writer thread, after all earlier operations."""
+        return await self._writer.call(work)
+
+    async def call_in_turn(self, work: Callable[[], T]) -> T:
+        """Like `call`, for work that all groups of the store may submit at once."""
+        async with _turn_on(self._writer):
+            return await self._writer.call(work)
+
+    def restore_manifest(self) -> list[Path]:
+        """See `StoreCheck.restore`. Use it only inside `call`."""
+        return self._store_check.restore() if self._store_check is not None else []
+
+    async def checksum_at(self, index: int) -> int:
+        """Return the chained checksum of the entry at ``index``, or 0 if the log does not have it."""
+        found = await self._writer.call(partial(log_id_at, self.storage, index))
+        return found.checksum if found is not None else 0
+
+    async def delete(self) -> None:
+        if self._store_check is not None:
+            await self._writer.call(self._store_check.release)
+        await self._writer.call(self.storage.delete)
+        self._is_deleted = True
+
+    async def close(self) -> None:
+        """Finish the submitted operations and release the store."""
+        if self._recording is not None:
+            self._recording.cancel()
+        with suppress(StorageClosed):
+            if self._store_check is not None:
+                self._writer.run(partial(self._store_check.refresh, self.storage), lambda _: None)
+            self._writer.run(self._release, lambda _: None)
+        await self._writer.close()
+
+    def _release(self) -> None:
+        self.storage.slot.released = True
+        if not self._is_deleted and self.storage.hard_state.first_command:
+            self.logs_with_commands[self.identity.group] = self.identity
+        else:
+            self.logs_with_commands.pop(self.identity.group, None)
+
+
+def _logs_with_commands(writer: Writer) -> dict[bytes, LogIdentity]:
+    if writer.worker.logs_with_commands is None:
+        found = writer.store.shared.logs_with_commands()
+        writer.worker.logs_with_commands = {each.group: each for each in found}
+    return writer.worker.logs_with_commands
+
+
+def _as_storage_error(error: Exception) -> StorageError:
+    if isinstance(error, StorageError):
+        return error
+    # An unexpected exception from a backend leaves the contents of the disk unknown.
+    poisoned = StoragePoisoned(f"the storage backend failed: {error!r}")
+    poisoned.__cause__ = error
+    return poisoned
+
+
+class CorruptLog:
+    """A log with a corrupt entry, opened only for repair. No core runs on it."""
+
+    def __init__(self, writer: Writer, identity: LogIdentity) -> None:
+        self._writer = writer
+        self._store = writer.store.shared
+        self._identity = identity
+        self.read_for_repair = partial(_read_for_repair, writer, identity)
+
+    async def first_corrupt(self, index: int) -> int:
+        return await self._writer.call(partial(self._store.first_corrupt, self._identity, index))
+
+    async def discard_covered(self, index: int) -> bool:
+        """Prune the log up to its snapshot, if that can remove the corruption."""
+        first = await self.first_corrupt(index)
+
+        def discard() -> bool:
+            # The entry that follows the snapshot may be hidden by a corrupt one in its segment.
+            if first > self._store.snapshot_index(self._identity.group) + 1:
+                return False
+            return self._store.discard_covered(self._identity)
+
+        return await self._writer.call(discard)
+
+    async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
+        """Write fetched entries back, and return True if that repaired the log."""
+        return await self._writer.call(partial(self._store.repair, self._identity, entries))
+
+    async def close(self) -> None:
+        await self._writer.close()
+
+
+def _read_for_repair(
+    writer: Writer, identity: LogIdentity, first: int, limit: int, on_entries: EntriesCallback
+) -> None:
+    """Read entries for a peer, also beyond a corrupt one. If that fails, the callback is not called."""
+
+    def on_result(outcome: Sequence[Entry[Any]] | Exception) -> None:
+        if not isinstance(outcome, Exception):
+            on_entries(outcome)
+
+    writer.run(partial(writer.store.shared.read_for_repair, identity, first, limit), on_result)
+
+
+def _identity_of(config: GroupConfig, node: HostNode) -> LogIdentity:
+    return LogIdentity(
+        group=config.group_id,
+        peer=node.peer,
+        key=config.key.lineage,
+        components=config.components,
+    )
+
+
+def _store_check(node: HostNode, identity: LogIdentity) -> StoreCheck | None:
+    return StoreCheck(node.data_dir, identity) if node.data_dir is not None else None
+
+
+async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck | None) -> Writer:
+    chosen = choice.storage
+    if chosen is None:
+        raise ConfigError("no storage was chosen; resolve() the choice first")
+    if isinstance(chosen, Store):
+        return Writer(chosen)
+
+    def open_store() -> Store:
+        with using_keys(node.encryption_keys):
+            return check.open(chosen) if check else open_unrecorded(chosen, peer=node.peer)
+
+    return await Writer.open(open_store, f"{node.peer} {chosen}")
+
+
+async def open_corrupt_log(
+    choice: StorageChoice, config: GroupConfig, node: HostNode, machine: StateMachine[Any, Any, Any]
+) -> CorruptLog:
+    """Open the store of a corrupt log, but not the log itself. Raise `StorageError` on failure."""
+    identity = _identity_of(config, node)
+    decode = Codec[Any](machine.command_type, strict=True).decode
+    writer = await _open_writer(choice, node, _store_check(node, identity))
+    writer.store.shared.decoders[identity.group] = decode
+    return CorruptLog(writer, identity)
+
+
+async def open_log(
+    choice: StorageChoice,
+    config: GroupConfig,
+    node: HostNode,
+    machine: StateMachine[Any, Any, Any],
+    previous: GroupLog[Any] | None,
+    corruption: CorruptEntry | None = None,
+) -> OpenedLog:
+    """Open a group's log on the store's writer thread.
+
+    The log continues from ``previous``, which is how this run of the group last had it open.
+    ``corruption`` is an entry that could not be repaired: the log is opened without it and all later
+    ones.
+    """
+    identity = _identity_of(config, node)
+    decode = Codec[Any](machine.command_type, strict=True).decode
+    check = _store_check(node, identity)
+    writer = await _open_writer(choice, node, check)
+
+    def opened() -> OpenedLog:
+        log = writer.store.log(identity, decode)
+        if check is not None:
+            check.accept(log)
+        if previous is not None:
+            _require_continuation(previous, log)
+        remedy = writer.store.shared.sync_failure.remedy
+        if remedy:
+            _logger.warning("%s: the store is untrusted since a write failed. %s", config, remedy)
+        recovered = replace(recover(log, node.peer), sync_failure=remedy)
+        writer.store.shared.guard_files()
+        return OpenedLog(writer, log, identity, recovered, check)
+
+    def work() -> OpenedLog:
+        _require_durability(choice, node, writer.store)
+        _require_encryption(node, writer.store.shared)
+        if check is not None:
+            check.require_log(writer.store)
+        writer.store.shared.rebind_unused(identity, check.require_expected if check else None)
+        if previous is not None:
+            writer.store.shared.resume_log(previous.slot)
+        if corruption is None or _is_readable(writer.store, identity, corruption.index):
+            return opened()
+        earliest = corruption
+        while _mark_faulty(writer.store, identity, earliest):
+            try:
+                return opened()
+            except CorruptEntry as error:
+                if error.index >= earliest.index:
+                    raise  # Marking the entry faulty made no progress.
+                earliest = error
+        raise earliest
+
+    try:
+        async with _turn_on(writer):
+            return await writer.call(work)
+    except BaseException:  # Close the store on cancellation too.
+        await writer.close()
+        raise
+
+
+def _require_continuation(previous: GroupLog[Any], log: GroupLog[Any]) -> None:
+    """Refuse a reopened log that went back. The store should have turned that into a suspect tail."""
+
+    def progress(each: GroupLog[Any]) -> tuple[int, int, bool, int]:
+        hard, last = each.hard_state, each.last_id
+        # Only entries of the current term are never truncated.
+        index = last.index if last.term == hard.term and log.suspect is None else 0
+        return hard.incarnation, hard.term, hard.voted_for is not None, index
+
+    old, new, url = previous.hard_state, log.hard_state, log.store.describe().url
+    if old.first_command and new.cluster_id != old.cluster_id:
+        raise rolled_back_error(url, "no log of this node's cluster")
+    if new.store == old.store and progress(log) < progress(previous):
+        raise rolled_back_error(url, f"an older log (term {new.term}, index {log.last_id.index})")
+
+
+def _is_readable(store: Store, identity: LogIdentity, index: int) -> bool:
+    """Return True if a corrupt entry can be read again. A repair may have finished after its timeout."""
+    if not index:
+        return False
+    try:
+        return store.log(identity).get(index) is not None
+    except CorruptEntry:
+        return False
+
+
+def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) -> bool:
+    """Mark a corrupt entry and all later ones as faulty. Return True if the log can then be opened."""
+    if not corruption.index:
+        return False  # Index 0 means corrupt metadata. No peer can restore a lost vote.
+    return store.shared.mark_faulty(identity, corruption.index)
+
+
+def _require_encryption(node: HostNode, store: EngineStore) -> None:
+    if node.encryption_keys and store.metadata.key_ids != (node.encryption_keys[0].id,):
+        raise ConfigError(
+            f"{store.url} was opened without this node's encryption key; close it, and pass its URL "
+            "or its `Storage` to with_log_storage"
+        )
+
+
+def _require_durability(choice: StorageChoice, node: HostNode, store: Store) -> None:
+    described = store.describe()
+    if Capability.KILL_SAFE in described.capabilities:
+        require_durable_identity(node, described.url)
+    elif not choice.allow_volatile and not is_memory_url(described.url):
+        raise ConfigError(
+            f"with these settings, the store {described.url} loses data when the process "
+            "dies; change the settings, or call with_log_storage(..., "
+            "allow_volatile=True)"
+        )

@@ -1,0 +1,67 @@
+"""Finding the members whose logs are on the same server as this node's. They fail together.
+
+Those in the same tables are found by their logs, even if they are stopped. Those in other
+schemas or databases are found by a lock that their session holds.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+from operator import ne
+from typing import Final
+from weakref import WeakSet
+
+from mosaik._util.pacing import Backoff
+from mosaik.encoding.digest import short
+from mosaik.errors import StorageError
+from mosaik.replica.log.open import OpenedLog
+from mosaik.replica.state import GroupState
+from mosaik.storage.framework.siblings import HasSiblings
+from mosaik.storage.framework.store import EngineStore
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds between searches for the members that were not found yet.
+_FIRST_PAUSE: Final = 1.0
+_LONGEST_PAUSE: Final = 600.0
+#: The open stores that were warned of. One warning is enough for all their groups.
+_warned: Final[WeakSet[EngineStore]] = WeakSet()
+
+
+async def watch_shared_server(opened: OpenedLog, state: GroupState) -> None:
+    """Keep ``state.server_peers`` current while the log is open, and warn when it first has any."""
+    store, group = opened.store, opened.identity.group
+    if not isinstance(store.remote, HasSiblings):
+        return
+    found: set[bytes] = set()
+    with suppress(StorageError):  # The check of the store's ownership reports it.
+        while True:
+            configuration = state.configuration.value
+            members = {each.replica.peer for each in configuration.members} - {store.metadata.peer}
+            if members:
+                found |= await opened.call_in_turn(partial(store.sibling_peers, group))
+            backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
+            while state.configuration.value == configuration:
+                if members:
+                    found |= await opened.call_in_turn(
+                        partial(store.meet_on_server, members - found)
+                    )
+                _publish(opened, state, members & found)
+                # Poll, because nothing announces that another member has opened its store.
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(backoff.next() if members - found else None):
+                        await state.configuration.until(partial(ne, configuration))
+
+
+def _publish(opened: OpenedLog, state: GroupState, peers: set[bytes]) -> None:
+    if peers and not state.server_peers and opened.store not in _warned:
+        _warned.add(opened.store)
+        log.warning(
+            "%s: members of group %s share one database server. They fail together, and a "
+            "failover to an asynchronous standby takes the same entries from all their logs; "
+            "give each member its own server, or make the standby synchronous",
+            opened.describe().url,
+            short(opened.identity.group),
+        )
+    state.server_peers = tuple(sorted(peers))

@@ -1,0 +1,112 @@
+"""The store that the application chose for a log, before it is opened."""
+
+from __future__ import annotations
+
+import logging
+import os
+from dataclasses import dataclass, replace
+from typing import Final, cast
+
+from mosaik.errors import ConfigError
+from mosaik.replica.node import HostNode
+from mosaik.storage import Store
+from mosaik.storage.adapter.builtin import is_native
+from mosaik.storage.adapter.plugin import instance_url
+from mosaik.storage.protocol import AnyStorage, require_storage
+from mosaik.storage.server_url import SQLAlchemyEngine, engine_url
+from mosaik.storage.url import StorageURL, is_memory_url
+
+_logger = logging.getLogger("mosaik.groups")
+
+
+MEMORY: Final = "memory://"
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class StorageChoice:
+    """The application's choice of where to store a group's log. None stands for the configured store."""
+
+    storage: str | StorageURL | AnyStorage | Store | None = None
+    allow_volatile: bool = False
+
+    @classmethod
+    def checked(
+        cls,
+        storage: str | AnyStorage | Store | SQLAlchemyEngine,
+        *,
+        allow_volatile: bool,
+    ) -> StorageChoice:
+        """Validate an argument of ``with_log_storage``. A built-in `Storage` is replaced by its URL."""
+        if isinstance(storage, str | Store):
+            if storage == "":
+                raise ConfigError(
+                    "with_log_storage got an empty name; name a backend, or omit the call"
+                )
+            return cls(storage, allow_volatile=allow_volatile)
+        if (url := engine_url(storage)) is not None:
+            return cls(url, allow_volatile=allow_volatile)
+        storage = cast("AnyStorage", storage)
+        _require_instance(storage)
+        require_storage(storage)
+        if is_native(storage):
+            storage = storage.url.text() if storage.durable else MEMORY
+        return cls(storage, allow_volatile=allow_volatile)
+
+    def resolve(self, node: HostNode) -> StorageChoice:
+        """Return this choice with None replaced by the node's configured store, or by memory."""
+        storage = self.storage if self.storage is not None else node.storage_url
+        if storage is None:
+            storage = MEMORY
+            if node.data_dir is not None:
+                _logger.warning(
+                    "no store is configured, so this group's log is kept in memory and "
+                    'is lost when the process ends; set [storage] url to "sqlite" to '
+                    'store it in %s, or to "memory" to silence this warning. To load a configuration '
+                    "file, use Network.from_config or set MOSAIK_CONFIG",
+                    node.data_dir,
+                )
+        if isinstance(storage, str | StorageURL) and not is_memory_url(str(storage)):
+            require_durable_identity(node, str(storage))
+        elif not isinstance(storage, str | StorageURL | Store) and storage.durable:
+            require_durable_identity(node, instance_url(storage))
+        return replace(self, storage=storage)
+
+    @property
+    def ends_with_group(self) -> bool:
+        """True for an unnamed store in memory, which nothing else can open."""
+        return isinstance(self.storage, str) and self.storage in ("memory", MEMORY)
+
+    def same_as(self, other: StorageChoice) -> bool:
+        mine, theirs = self.storage, other.storage
+        if isinstance(mine, str) and isinstance(theirs, str):  # A path has several spellings.
+            return mine == theirs or StorageURL.parse(mine) == StorageURL.parse(theirs)
+        return mine is theirs or (isinstance(mine, StorageURL) and mine == theirs)
+
+    def __repr__(self) -> str:
+        if isinstance(self.storage, str | StorageURL):
+            return StorageURL.redact(str(self.storage))
+        if not isinstance(self.storage, Store | None):
+            return instance_url(self.storage)
+        return type(self.storage).__name__
+
+
+def _require_instance(storage: object) -> None:
+    if isinstance(storage, type):
+        raise ConfigError(
+            f"with_log_storage takes an instance, not a class; write {storage.__name__}(...)"
+        )
+    if isinstance(storage, os.PathLike) or type(storage).__module__ == "builtins":
+        raise ConfigError(
+            "with_log_storage takes a backend's name, a URL, or a store such as SqliteLogStore(path), "
+            f"not {storage!r}"
+        )
+
+
+def require_durable_identity(node: HostNode, storage: str) -> None:
+    """Raise `ConfigError` unless the node's identity survives a restart, as a durable store needs."""
+    if not node.durable:
+        raise ConfigError(
+            f"the store {StorageURL.redact(storage)} is durable, but this node gets a new "
+            "identity at each start and could not reopen its own log; set [network] "
+            "data_dir, or pass data_dir= or identity= to Network"
+        )

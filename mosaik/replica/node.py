@@ -1,0 +1,104 @@
+"""The interface between a group and the node that hosts it."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from pathlib import Path
+from typing import Any, Protocol
+
+from mosaik._util.predecessor import PredecessorWait
+from mosaik.discovery import BootstrapStatus
+from mosaik.primitives.encryption import Keys
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.replica.identity.key_uses import KeyUses
+from mosaik.replica.witness import WitnessFiles
+from mosaik.transport.badges import Badges
+from mosaik.transport.contract import Link
+
+
+class HostNode(Protocol):
+    """The services that groups need from their node. `Network` provides them; tests use a fake."""
+
+    @property
+    def peer(self) -> PeerId: ...
+
+    @property
+    def network_id(self) -> Digest: ...
+
+    @property
+    def durable(self) -> bool:
+        """True if the node's identity survives a restart. Only such a node may use a durable store."""
+        ...
+
+    @property
+    def zone(self) -> str:
+        """The node's zone, or an empty string."""
+        ...
+
+    @property
+    def data_dir(self) -> Path | None: ...
+
+    @property
+    def storage_url(self) -> str | None:
+        """The store that the node's configuration names, if any."""
+        ...
+
+    @property
+    def encryption_keys(self) -> Keys: ...
+
+    @property
+    def consensus(self) -> Mapping[str, Any]:
+        """The consensus parameters that the node's configuration sets, by name."""
+        ...
+
+    @property
+    def snapshots(self) -> Mapping[str, Any]:
+        """The snapshot settings that the node's configuration sets, by name."""
+        ...
+
+    @property
+    def badges(self) -> Badges: ...
+
+    @property
+    def predecessor(self) -> PredecessorWait: ...
+
+    def restore_files(self) -> list[Path]:
+        """See `Identity.restore_files`."""
+        ...
+
+    @property
+    def key_uses(self) -> KeyUses: ...
+
+    @property
+    def witness_files(self) -> WitnessFiles | None:
+        """The directory that the node shares with its workers, if it has any."""
+        ...
+
+    def entry(self) -> SignedPeerEntry: ...
+
+    def members(self, group: Digest) -> Iterable[SignedPeerEntry]:
+        """Return the entries of the other nodes that list this group."""
+        ...
+
+    def peers(self) -> Iterable[SignedPeerEntry]: ...
+
+    def bootstrap_status(self) -> BootstrapStatus: ...
+
+    def entry_of(self, peer: PeerId) -> SignedPeerEntry | None: ...
+
+    def neighbours(self) -> Collection[PeerId]:
+        """Return the peers that discovery is connected to, whatever groups they are in."""
+        ...
+
+    def feed(self, entry: SignedPeerEntry) -> None: ...
+
+    def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
+        """Call ``changed`` whenever an entry changes. Return a function that unsubscribes."""
+        ...
+
+    def add_groups(self, *groups: Digest) -> None: ...
+
+    def remove_groups(self, *groups: Digest) -> None: ...
+
+    async def dial(self, address: str, peer: PeerId, timeout: float) -> Link: ...
+
+    def accept(self, protocol: str, handler: Callable[[Link], Any]) -> None: ...

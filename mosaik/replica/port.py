@@ -1,0 +1,196 @@
+"""The port through which the parts of the runtime see the consensus core and send it inputs."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from math import inf
+from typing import Final, NamedTuple
+
+from mosaik._util.gil import sharer_of
+from mosaik._util.logging import RecentFailures
+from mosaik.consensus import (
+    Accepted,
+    Consensus,
+    Done,
+    Input,
+    ReadReady,
+    Refused,
+    TransferLeadership,
+    View,
+)
+from mosaik.errors import InternalError, MosaikError
+from mosaik.primitives.ids import PeerId
+from mosaik.replica.bonds.bond import BondTable
+from mosaik.replica.calls.tracing import TraceTable
+from mosaik.replica.identity.config import GroupConfig
+from mosaik.replica.log.io import LogIO
+from mosaik.replica.state import GroupState, StatePublisher
+from mosaik.replica.telemetry.activity import Activity
+from mosaik.replica.turns import Turns
+from mosaik.state_machine.protocol.call_health import CallHealth
+from mosaik.state_machine.protocol.isolation import Isolation
+
+log = logging.getLogger("mosaik.groups")
+
+Reply = Accepted | Refused | ReadReady | Done
+
+
+#: Encloses a task's call of ``purge``, which must have caught up. It gives the log index after which a purge
+#: must begin to satisfy the call.
+PurgeWait = Callable[[], AbstractAsyncContextManager[int]]
+
+
+class LeaderTerm(NamedTuple):
+    """A leader and its term. The cluster id is needed because every cluster starts at term 1."""
+
+    peer: bytes
+    term: int
+    cluster_id: bytes
+
+
+class CorePort:
+    """The driver's inbox, and what the driver has last seen of the core.
+
+    Every part of the runtime holds the port, and none holds the driver. Only the driver takes inputs
+    out of the inbox, steps the core and sets the attributes that describe it.
+
+    Attributes:
+        core, log_io, view: The core, its log and its state after the last step. They are None while
+            the store is not open.
+        settings: The consensus parameters in force.
+        node_label: Returns the name by which errors refer to this node.
+        on_fatal: Ends the group.
+        on_outranked: Called now and then while this node leads, and another voter's code fits better.
+        isolation: The context for every call of the machine, fixed at the join.
+        has_requests: False only if no command or query is queued or in flight.
+        requests_due: The loop time from which a turn must look at them. It is ahead only while all are
+            commands that wait for the current leader.
+        is_reopen_planned: True while the store is reopened without having failed. Queries wait for it.
+        is_store_exclusive: True if no other process can use the store while this one has it open.
+        housekeeping_due: The loop time from which a turn includes housekeeping.
+    """
+
+    #: Returns a `Group` for a task. `Groups` sets it.
+    borrow_handle: Callable[[PurgeWait], object]
+    #: Called with a peer that has left the group and erased its files. `Purger` sets it.
+    on_left_nothing: Callable[[bytes], None]
+
+    def __init__(
+        self,
+        peer: PeerId,
+        config: GroupConfig,
+        state: GroupState,
+        on_fatal: Callable[[MosaikError], None],
+    ) -> None:
+        self.peer: Final = peer
+        self.config: Final = config
+        self.name: Final = str(config)
+        self.node_label: Callable[[], str] = lambda: peer.short
+        self.failures: Final = RecentFailures(asyncio.get_running_loop().time)
+        self.call_health: Final = CallHealth(asyncio.get_running_loop().time)
+        self.on_fatal: Final = on_fatal
+        self.on_outranked: Callable[[], None] = lambda: None
+        self.isolation: Final = Isolation()
+        self.traces: Final = TraceTable()
+        self.fenced: Final = state.fenced
+        self.bonds: Final = BondTable()
+        self.activity: Final = Activity(config.group_id)
+        self.publisher: Final = StatePublisher(self.activity, state, self.bonds)
+        self.turns: Final = Turns(asyncio.get_running_loop(), self.guarded)
+        self.sharer: Final = sharer_of(asyncio.get_running_loop())
+        self.core: Consensus | None = None
+        self.log_io: LogIO | None = None
+        self.view: View | None = None
+        self.leadership: LeaderTerm | None = None
+        self.settings = config.consensus.with_settings(None)
+        self.inbox: list[Input] = []
+        self.has_requests = False
+        self.requests_due = inf
+        self.is_reopen_planned = False
+        self.is_store_exclusive = False
+        self.housekeeping_due = -inf
+        self._reply_handlers: dict[int, Callable[[Reply], None]] = {}
+        self._next_token = 1
+        self._resign_token = 0
+
+    def push(self, item: Input) -> None:
+        """Pass an input to the core in the next turn."""
+        self.inbox.append(item)
+        self.turns.request()
+
+    def push_progress(self, item: Input) -> None:
+        """Pass a message or a completed write to the core. It gets a turn only if it has an effect."""
+        self.inbox.append(item)
+        core = self.core
+        if core is None or not (core.view.is_leader and core.can_wait(self.inbox)):
+            self.turns.request()
+
+    def resign(self) -> None:
+        """Hand leadership to another voter, if this node is the leader."""
+        # A second request would restart the transfer, which would then never try another target.
+        is_resigning = self._resign_token in self._reply_handlers
+        if self.view is not None and self.view.is_leader and not is_resigning:
+            self._resign_token = self.expect(lambda reply: None)
+            self.push(self.transfer_to_best(self._resign_token))
+
+    def transfer_to_best(self, token: int, *, pin: bool = False) -> TransferLeadership:
+        """Return the request for a transfer to the core's choice among the voters whose code fits best."""
+        handicaps: dict[bytes, int] = {bond.remote: bond.peer_fit for bond in self.bonds}
+        return TransferLeadership(token, pin=pin, handicaps=handicaps)
+
+    def is_quorum(self, is_counted: Callable[[bytes], bool]) -> bool:
+        """Return True if most voters are counted, and are this node or bonded with it."""
+        voters = () if self.view is None else self.view.configuration.voters
+        peers = (voter.peer for voter in voters)
+        present = (peer for peer in peers if peer == self.peer or self.bonds.contains_peer(peer))
+        return sum(map(is_counted, present)) > len(voters) // 2
+
+    def on_request(self) -> None:
+        """Schedule a turn for a command or query that was just queued."""
+        self.has_requests = True
+        self.requests_due = -inf
+        self.turns.request()
+
+    def wake(self) -> None:
+        """Schedule a turn that looks at everything, including housekeeping."""
+        self.housekeeping_due = -inf
+        self.on_request()
+
+    def expect(self, on_reply: Callable[[Reply], None]) -> int:
+        """Return a token for an input. ``on_reply`` gets the reply, or `Refused` if the core is dropped."""
+        token = self._next_token
+        self._next_token += 1
+        self._reply_handlers[token] = on_reply
+        return token
+
+    def deliver(self, reply: Reply) -> None:
+        on_reply = self._reply_handlers.pop(reply.token, None)
+        if on_reply is not None:
+            on_reply(reply)
+
+    def refuse_unanswered(self, reason: str) -> None:
+        handlers, self._reply_handlers = self._reply_handlers, {}
+        for token, on_reply in handlers.items():
+            on_reply(Refused(token, None, reason))
+
+    def guarded(self, work: Callable[[], None]) -> None:
+        """Run ``work``, and end the group if it raises."""
+        try:
+            work()
+        except MosaikError as error:
+            self.on_fatal(error)
+        except BaseException as error:  # KeyboardInterrupt can be raised anywhere too.
+            # A core or driver that was interrupted halfway is in an unknown state and must stop.
+            # Its proposals may have been sent, so they must not be reported as rejected.
+            self._reply_handlers = {}
+            self.on_bug(error)
+            if not isinstance(error, Exception):  # Pass KeyboardInterrupt on to the loop's owner.
+                raise
+            log.exception("%s: ended by a bug in mosaik; please report it", self.name)
+
+    def on_bug(self, error: BaseException) -> None:
+        """End the group because of an unexpected exception."""
+        end = InternalError(f"interrupted, or a bug in mosaik: {error!r}")
+        end.__cause__ = error
+        self.on_fatal(end)

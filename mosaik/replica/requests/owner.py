@@ -1,0 +1,575 @@
+"""`Requests`, the owner of everything that callers on this node wait for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from msgspec import DecodeError
+
+from mosaik._system import clocks
+from mosaik.consensus import Accepted, Done, Input, ReadReady, ReadRequest, Refused
+from mosaik.errors import (
+    ClusterLost,
+    FrameTooLarge,
+    GroupTerminated,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+)
+from mosaik.primitives.access import Access, access_codec
+from mosaik.primitives.idempotency_key import IdempotencyKey
+from mosaik.primitives.position import Index
+from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
+from mosaik.replica.apply.call_failures import report_too_large
+from mosaik.replica.apply.host import MachineHost
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.interface import BondTermination
+from mosaik.replica.bonds.wire import Forward, ForwardAccepted, ForwardRefused
+from mosaik.replica.calls.results import Pending, QueryResultAt
+from mosaik.replica.port import CorePort, LeaderTerm, Reply
+from mosaik.replica.requests.batching import Batcher
+from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.replica.requests.forwarding import ForwardQueue, LeaderAdapter, can_admit
+from mosaik.replica.requests.outcomes import InFlight
+from mosaik.replica.requests.queue import CommandQueue
+from mosaik.replica.requests.reads import ReadQueue
+from mosaik.replica.requests.request import (
+    MAX_BATCH_BYTES,
+    Outcomes,
+    Request,
+    count_fitting,
+    resolve_each,
+    resolve_whole,
+)
+from mosaik.replica.requests.scheduler import WriteProgress, scheduler_of
+from mosaik.replica.requests.session import OwnSession
+from mosaik.replica.sessions.purge_state import PurgeStep, step_codec
+from mosaik.replica.state import FENCED
+from mosaik.replica.witness import decode_testimony
+
+#: The default timeout of ``execute``, in multiples of ``forward_timeout``. It outlasts an election.
+EXECUTE_TIMEOUTS: Final = 5
+
+
+class Requests:
+    """This node's unfinished commands, queries and changes, and the commands forwarded to it."""
+
+    def __init__(self, port: CorePort, host: MachineHost) -> None:
+        self._port = port
+        self._applier = host.applier
+        self._gate = host.gate
+        self._append = host.leader.submit
+        self._on_client_commands = host.leader.on_client_commands
+        self._loop = asyncio.get_running_loop()
+        self.codec: Final = CommandCodec(host.machine)
+        self._queue = CommandQueue(port.activity.counters)
+        self._in_flight = InFlight(self._queue, port.settings.forward_timeout)
+        self._batcher = Batcher(self._queue, self._in_flight, self._dispatch)
+        self._new_session = partial(
+            OwnSession, host.applier.sessions, self._enqueue, port.on_request, port.traces
+        )
+        #: This node's session under the empty name, and one for each caller that it executes for.
+        self._sessions = {"": self._new_session()}
+        #: The paused requests for which no barrier has been started.
+        self._too_new: deque[Request] = deque()
+        #: The timeout and the caller of the last execution, which the calls that join it must share.
+        self._join_timeout: float | None = None
+        self._join_caller = ""
+        self._reads = ReadQueue(host.gate.query, port.settings.query_timeout, self._loop.call_soon)
+        self._forwarded = ForwardQueue(
+            self.codec.check_forwarded,
+            host.activation.check_forwarded,
+            bytes_per_turn=self.codec.bytes_at_once,
+        )
+        self._for_leader = LeaderAdapter(host.machine)
+        self._changes: set[Pending[Done | Refused]] = set()
+        #: The time on the lease clock before which no renewal of the read lease is requested.
+        self._renew_from = -inf
+        host.requests = self
+        scheduler_of(self._loop).writers.add(self)
+
+    @property
+    def commands_pending(self) -> int:
+        return self._queue.count + self._in_flight.count
+
+    def write_progress(self) -> WriteProgress:
+        core, applied = self._port.core, self._applier.applied
+        if core is None:
+            return WriteProgress(0, applied, is_writing=False)
+        view = core.view
+        # A follower has done its part for the write of another member once the entry is durable.
+        has_entries = view.last_index > applied if view.is_leader else core.unstable_bytes > 0
+        is_writing = has_entries or self.commands_pending > 0 or self._forwarded.has_queued
+        return WriteProgress(view.last_index, applied, is_writing)
+
+    def unfinished(self) -> list[Pending[Any]]:
+        """Return the futures of this node's unfinished commands and strong queries."""
+        executions = (each for session in self._sessions.values() for each in session.executions)
+        requests = [each.request for each in executions] + self._in_flight.requests()
+        commands = (each for request in requests for each in request.futures)
+        return [each for each in (*commands, *self._reads.pending_results()) if not each.done()]
+
+    # -- the kinds of request -----------------------------------------------------------------------
+
+    def execute(
+        self, command: Any, payload: bytes | None = None, *, is_urgent: bool = False
+    ) -> Pending[Any]:
+        """Submit one command without a session or retries, with its payload if that is validated."""
+        if payload is None:
+            payload = self.codec.encode_checked(command)
+        pending: Pending[Any] = Pending(loop=self._loop)
+        self._submit(Request([command], [payload], [pending], resolve_each), is_urgent=is_urgent)
+        return pending
+
+    def execute_as(self, caller: str, command: Any, *, is_urgent: bool = False) -> Pending[Any]:
+        """Do `execute` for a caller whose rights have been checked."""
+        payload = stamp(caller) + self.codec.encode_checked(command)
+        return self.execute(command, payload, is_urgent=is_urgent)
+
+    def change_access(self, change: Access) -> Pending[Any]:
+        """Merge a change into the `Access` record, as `execute` does. Repeating it is harmless."""
+        header = SessionHeader(SessionOp.ACCESS, 0, change=access_codec.encode(change))
+        return self.execute(change, wrap(header))
+
+    def log_purge_step(self, step: PurgeStep) -> Pending[Any]:
+        """Submit a step of a purge, as `execute` does."""
+        header = SessionHeader(SessionOp.PURGE, 0, change=step_codec.encode(step))
+        return self.execute(step, wrap(header))
+
+    def execute_in_session(
+        self,
+        command: Any,
+        key: IdempotencyKey | None,
+        timeout: float | None,
+        caller: str = "",
+        trace: bytes = b"",
+        payload: bytes | None = None,
+    ) -> Pending[Any]:
+        """Submit one command that is applied exactly once, with an optional idempotency key.
+
+        The rights of a ``caller`` must have been checked, and a ``payload`` validated.
+        """
+        if payload is None:
+            try:
+                payload = self.codec.encode_checked(command)
+            except FrameTooLarge as error:
+                report_too_large(self._port, [command], error)
+                raise
+        pending: Pending[Any] = Pending(loop=self._loop)
+        may_join = key is None and timeout == self._join_timeout and caller == self._join_caller
+        if may_join and not trace and self._queue.join_last(command, payload, pending):
+            self._port.on_request()
+        else:
+            request = Request([command], [payload], [pending], resolve_each)
+            request.is_open = key is None and self._gate.is_open and not trace
+            request.trace = trace
+            hashes = b"" if key is None else self.codec.encode_key(key, payload)
+            if self._admit(request):
+                self._start_execution(request, hashes, timeout, caller)
+        return pending
+
+    def submit_whole(
+        self,
+        commands: list[Any],
+        timeout: float | None,
+        trace: bytes = b"",
+        *,
+        many: bool,
+        feed: bool,
+    ) -> Pending[Any]:
+        """Submit commands that have one outcome: a range of indices if ``many``, or else one index."""
+        try:
+            payloads = self.codec.encode(commands)
+            validated = self.codec.validate_part(commands, payloads, 0)
+        except FrameTooLarge as error:
+            report_too_large(self._port, commands, error)
+            raise
+        pending: Pending[Any] = Pending(loop=self._loop)
+        report = resolve_whole(many=many, feed=feed)
+        # Only the session can keep a command of `feed` behind one that may have to be repeated.
+        is_sessionless = feed and not self._sessions[""].executions
+        rest = self.codec.validate_part if len(commands) > validated else None
+        request = Request(
+            commands,
+            payloads,
+            [pending],
+            report,
+            is_whole=True,
+            is_feed=is_sessionless,
+            validate=rest,
+            validated=validated,
+        )
+        request.trace = trace
+        if is_sessionless:
+            self._submit(request)
+        elif self._admit(request):
+            self._start_execution(request, b"", timeout)
+        return pending
+
+    def _start_execution(
+        self, request: Request, key: bytes, timeout: float | None, caller: str = ""
+    ) -> None:
+        default = EXECUTE_TIMEOUTS * self._in_flight.timeout
+        if caller not in self._sessions:
+            self._sessions[caller] = self._new_session(caller)
+        self._sessions[caller].submit(request, key, default if timeout is None else timeout)
+        self._join_timeout, self._join_caller = timeout, caller
+
+    def submit_each(
+        self, payloads: list[bytes], report: Callable[[Outcomes], None], *, is_urgent: bool = False
+    ) -> None:
+        """Submit valid commands of clients. Each has its own outcome, but no future.
+
+        ``report`` receives every outcome once, possibly before this method returns. It is called
+        within a turn, so it must not raise or submit.
+        """
+
+        def report_from(offset: int, request: Request, outcomes: Outcomes) -> None:
+            start, stop, first, results, error = outcomes
+            report(Outcomes(offset + start, offset + stop, first, results, error))
+            if stop == len(request.payloads):
+                request.futures[0].set_result(None)
+
+        if not is_urgent:
+            self._on_client_commands()
+        # A request is refused as a whole, so commands that may be too new get one each.
+        is_suspect = self._gate.refusal(payloads) is not None
+        start = 0
+        try:
+            while start < len(payloads):
+                stop = start + (
+                    1 if is_suspect else count_fitting(payloads, start, 0, MAX_BATCH_BYTES)
+                )
+                done: Pending[Any] = Pending(loop=self._loop)
+                request = Request([], payloads[start:stop], [done], partial(report_from, start))
+                self._submit(request, is_urgent=is_urgent)
+                start = stop
+        except Offline as error:
+            full = error  # Python unbinds `error` after this block.
+            rest = Request([], payloads[start:], [Pending()], partial(report_from, start))
+            rest.fail(lambda: full)
+
+    def _submit(self, request: Request, *, is_urgent: bool = False) -> None:
+        request.is_urgent = is_urgent
+        if self._admit(request):
+            self._enqueue(request)
+
+    def _admit(self, request: Request) -> bool:
+        if self._port.fenced.value:
+            request.reject(FENCED)
+            return False
+        held = held_size = 0
+        for session in self._sessions.values():
+            if session.has_failed:
+                session.retry()
+            held, held_size = held + session.held, held_size + session.held_size
+        return self._queue.admit(request, held, held_size)
+
+    def _enqueue(self, request: Request) -> None:
+        """Queue a request. If it seems too new, pause it until this node has caught up; see `VersionGate`."""
+        request.is_paused = self._gate.refusal(request.payloads) is not None
+        self._queue.append(request)
+        if request.is_paused:
+            self._too_new.append(request)
+        self._port.on_request()
+
+    def _judge_paused(self, request: Request, barrier: asyncio.Future[int]) -> None:
+        failure, refusal = barrier.exception(), self._gate.refusal(request.payloads)
+        if refusal is None:
+            request.is_paused = False
+        elif failure is None:
+            request.is_withdrawn = True
+            request.fail(lambda: refusal)
+        elif request in self._queue.requests and not request.is_withdrawn:
+            self._in_flight.reject_queued("no leader confirmed the machine version in force")
+        self._port.wake()
+
+    def query(self, query: Any, *, is_strong: bool, with_index: bool = False) -> Pending[Any]:
+        pending: Pending[Any] = Pending(loop=self._loop)
+        evaluate = self._query_at if with_index else None
+        if not is_strong:
+            self._reads.submit_weak(query, pending, self._loop.time(), evaluate)
+        elif index := self._use_lease():
+            self._reads.submit_leased(query, pending, index, evaluate)
+        else:
+            self._reads.submit(query, pending, evaluate)
+        if not pending.done():
+            self._port.on_request()  # The turn also starts the timer for the query's timeout.
+        return pending
+
+    def _use_lease(self) -> int:
+        """Return the read index of this node's lease, or 0 without one. Renew it in its second half."""
+        port = self._port
+        core, seconds = port.core, port.settings.read_lease
+        if not seconds or core is None:
+            return 0
+        now = clocks.lease_time()
+        index = core.leased_index(now)
+        if index and now >= self._renew_from:
+            self._renew_from = core.lease_end - seconds / 2
+            if now >= self._renew_from:
+                self._renew_from = now + seconds / 4  # Ask again then, if this request is refused.
+                port.push(ReadRequest(port.expect(lambda reply: None)))
+        return index
+
+    def _query_at(self, query: Any) -> QueryResultAt[Any]:
+        return QueryResultAt(self._gate.query(query), Index(self._applier.applied))
+
+    def known_index(self, evidence: bytes, queries: int) -> int:
+        """Return a read index for a client's queries from their witness or a lease, or else 0."""
+        port = self._port
+        if evidence and port.core is not None and port.is_store_exclusive:
+            try:
+                index = port.core.witnessed_index(decode_testimony(evidence))
+            except DecodeError:
+                index = 0
+            if index:
+                port.activity.counters.queries_witnessed += queries
+                return index
+        return self._use_lease()
+
+    def catch_up(self, known_index: int = 0) -> Pending[int]:
+        """Return a future for the applied index, once that covers all earlier commits."""
+        pending: Pending[int] = Pending(loop=self._loop)
+        self._reads.catch_up(pending, known_index or self._use_lease())
+        if not pending.done():
+            self._port.on_request()
+        return pending
+
+    def may_join(self, barrier: asyncio.Future[int]) -> bool:
+        """Return True if a future of `catch_up` is certain to cover all commits until now."""
+        return self._reads.is_last_queued(barrier)
+
+    def change(self, make_input: Callable[[int], Input]) -> Pending[Done | Refused]:
+        """Pass ``make_input(token)`` to the core, such as a removal, and return a future for its reply."""
+        pending: Pending[Done | Refused] = Pending(loop=self._loop)
+
+        def on_reply(reply: Reply) -> None:
+            if not pending.done() and isinstance(reply, Done | Refused):
+                pending.set_result(reply)
+
+        if self._port.core is None:
+            pending.set_result(Refused(0, None, "the store is being opened"))
+        else:
+            self._changes.add(pending)
+            pending.add_done_callback(self._changes.discard)
+            self._port.push(make_input(self._port.expect(on_reply)))
+        return pending
+
+    # -- one turn of the driver ---------------------------------------------------------------------
+
+    def before_step(self, now: float) -> None:
+        """Check the timeouts, and turn commands, forwarded commands and strong queries into inputs."""
+        port, reads = self._port, self._reads
+        leadership, has_reads = port.leadership, not reads.is_idle
+        write_error = port.log_io.write_error if port.log_io is not None else ""
+        if has_reads:
+            if port.fenced.value:
+                reads.reject_all(FENCED)
+            reads.expire(now)
+        if self._advance_commands(now, write_error):
+            port.turns.request()
+        if self._forwarded.has_queued and can_admit(port):
+            accepts = port.view is not None and port.view.is_leader and not write_error
+            for bond, forward in self._forwarded.admit(leadership if accepts else None):
+                reply = partial(self._forwarded.reply, bond, forward.token)
+                self._append(forward.payloads, reply, is_forwarded=True)
+        if has_reads and reads.due(leadership) <= now:
+            if port.core is None and port.is_reopen_planned:
+                reads.start_round(0, now, leadership)
+                reads.on_refused(0, "the store is being opened")
+            elif port.core is None:
+                reads.reject_queued("the store is being opened")
+            else:
+                token = port.expect(self._on_read_reply)
+                reads.start_round(token, now, leadership)
+                port.inbox.append(ReadRequest(token))
+
+    def _advance_commands(self, now: float, write_error: str) -> bool:
+        """Check the timeouts and send at most one batch. Return True if another turn could send more."""
+        leadership, is_paused = self._port.leadership, False
+        for session in self._sessions.values():
+            if session.has_failed:
+                session.retry()
+            if session.executions:
+                session.advance(now, self._queue.hold_reason)
+                self._queue.drop_withdrawn()
+                # No session can begin before the cluster's first entry is applied.
+                if not self._applier.sessions.epoch and not self._in_flight.count:
+                    leadership = None
+            is_paused |= now < session.paused_until
+        if is_paused or not (self._queue.count or self._in_flight.count):
+            return False
+        while self._too_new:  # Not before the pause has ended, because a barrier may fail at once.
+            self.catch_up().add_done_callback(partial(self._judge_paused, self._too_new.popleft()))
+        return self._batcher.advance(leadership, now, write_error)
+
+    def apply_from(self, now: float) -> float:
+        return self._in_flight.apply_from(self._port.leadership, now)
+
+    def after_step(self, now: float) -> None:
+        """Request the next turn that the requests need, and let those before it skip them if possible."""
+        port, queue, in_flight = self._port, self._queue, self._in_flight
+        has_reads, has_forwarded = not self._reads.is_idle, self._forwarded.has_queued
+        has_commands = queue.count + in_flight.count > 0
+        port.has_requests = has_commands or has_reads or has_forwarded
+        needs_every_turn = has_reads or has_forwarded or queue.count > 0
+        deadline = inf
+        resume_at = now
+        for session in self._sessions.values():
+            if session.paused_until > resume_at:
+                resume_at = session.paused_until
+            if session.executions:
+                port.has_requests = True
+                needs_every_turn |= session.has_failed
+                deadline = min(deadline, session.due)
+        if has_commands:
+            needs_every_turn |= not in_flight.only_waits_for(port.leadership)
+            deadline = min(deadline, resume_at if now < resume_at else self._batcher.deadline)
+        if has_forwarded and can_admit(port):
+            port.turns.request()
+        read_at = self._reads.due(port.leadership) if has_reads else inf
+        if read_at <= now:
+            port.turns.request()
+        elif has_reads:
+            deadline = min(deadline, read_at, self._reads.deadline)
+        port.turns.request_by(deadline)
+        port.requests_due = -inf if needs_every_turn else deadline
+
+    def on_leader_changed(self) -> None:
+        self._reads.retry_leased()
+        self.retry_queued()
+
+    def retry_queued(self) -> None:
+        """Schedule a turn if commands are queued, because the next batch may now be sent."""
+        if self._queue.count:
+            self._port.turns.request()
+
+    def _dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
+        """Send a batch to the leader, which may be this node. Return False if it is unreachable."""
+        port = self._port
+        if leadership.peer == port.peer:
+            self._append(payloads, partial(self._on_own_reply, token), is_forwarded=False)
+            return True
+        bond = port.bonds.get(leadership.peer)
+        if bond is None or bond.is_terminated or bond.awaits_declaration:
+            return False
+        adapted = self._for_leader.adapt(bond, payloads)
+        offers = port.traces.offers_for(payloads) if port.traces.contexts else b""
+        bond.send(Forward(token, leadership.cluster_id, leadership.term, adapted, offers))
+        return True
+
+    # -- replies from the core and the peers --------------------------------------------------------
+
+    def _on_own_reply(self, token: int, reply: Reply) -> None:
+        if isinstance(reply, Accepted):
+            self._on_accepted(self._port.peer, token, reply.first, reply.term, reply.count)
+        elif isinstance(reply, Refused):
+            self._in_flight.on_refused(self._port.peer, token, reply.reason, retry=True)
+            self._port.on_request()
+
+    def _on_accepted(self, leader: bytes, token: int, first: int, term: int, count: int) -> None:
+        self._in_flight.on_accepted(leader, token, first, term, count, self._applier.applied)
+        self.retry_queued()
+
+    def _on_read_reply(self, reply: Reply) -> None:
+        if isinstance(reply, ReadReady):
+            self._reads.on_confirmed(reply.token, reply.index, self._applier.applied)
+        elif isinstance(reply, Refused):
+            self._reads.on_refused(reply.token, reply.reason)
+
+    def on_message(self, bond: Bond, message: Forward | ForwardAccepted | ForwardRefused) -> None:
+        if isinstance(message, Forward):
+            if message.offers:
+                self._port.traces.receive(message.offers)
+            self._forwarded.add(bond, message)
+            self._port.on_request()
+        elif isinstance(message, ForwardAccepted):
+            self._on_accepted(
+                bond.remote, message.token, message.first, message.term, message.count
+            )
+        else:
+            token, reason = message.token, message.reason
+            self._in_flight.on_refused(bond.remote, token, reason, retry=message.retry)
+            self._port.on_request()
+
+    def on_partial_message(self, bond: Bond) -> None:
+        self._in_flight.on_partial_message(bond.remote)
+
+    def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
+        if termination.departed:
+            self._in_flight.on_goodbye(bond.remote)
+        self._in_flight.on_disconnected(bond.remote)
+        self._port.requests_due = -inf
+
+    def on_settings(self) -> None:
+        self._in_flight.timeout = self._port.settings.forward_timeout
+        self._reads.timeout = self._port.settings.query_timeout
+
+    # -- events of the machine ----------------------------------------------------------------------
+
+    def on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        count = self._in_flight.count
+        self._in_flight.on_applied(first, term, results)
+        if self._in_flight.count != count:
+            self._port.requests_due = -inf
+        self._reads.on_applied(first + len(results) - 1)
+
+    def on_restored(self, index: int) -> None:
+        self._in_flight.on_restored(index)
+
+    def on_state_replaced(self) -> None:
+        self._reads.is_suspended = not self._applier.is_readable
+        self._reads.on_applied(self._applier.applied)
+
+    # -- failing ------------------------------------------------------------------------------------
+
+    def on_detached(self) -> None:
+        """Give up on the changes. Commands and queries outlive the core."""
+        reason = "the store failed before the request completed; it may still happen"
+        self.fail_changes(lambda: OutcomeUnknown(reason))
+
+    def fail_changes(self, error: Callable[[], MosaikError]) -> None:
+        changes, self._changes = self._changes, set()
+        for pending in changes:
+            if not pending.done():
+                pending.set_exception(error())
+
+    def on_fenced(self) -> None:
+        """Give up on the commands, because this node will not apply them. The others may."""
+        for session in self._sessions.values():
+            session.give_up_all(FENCED)
+        self._in_flight.mark_all_unknown(FENCED)
+
+    def on_log_replaced(self) -> None:
+        """Give up on the commands and queries, because the store was reopened without their log."""
+        self._in_flight.mark_all_unknown(
+            "the store was reopened without the log that the command was proposed to"
+        )
+        self._reads.reject_all("the store was reopened without its log")
+
+    def on_cluster_ended(self, *, is_lost: bool) -> None:
+        """Fail the commands and queries, because the replica has discarded its log."""
+        self._reads.reject_all("the cluster ended")  # The next cluster reuses the indices.
+        if is_lost:
+            error = partial(ClusterLost, "the cluster was lost while the command was in flight")
+            for session in self._sessions.values():
+                session.fail_all(error)
+            self._in_flight.fail_all(error)
+        else:
+            # The cluster was abandoned, which happens only to a cluster that never held a command.
+            self._in_flight.reject_all(
+                "this node found no leader to join, or its newly bootstrapped cluster was abandoned; "
+                "it keeps looking for the group"
+            )
+
+    def stop(self, error: Callable[[], GroupTerminated]) -> None:
+        for session in self._sessions.values():
+            session.fail_all(error)
+        self._in_flight.fail_all(error)
+        self._reads.fail_all(error)

@@ -1,0 +1,269 @@
+"""A request: commands that are submitted together, and the reporting of their outcomes.
+
+The runtime keeps its books per request, not per command. Requests differ in the function that
+receives their outcomes:
+
+* `resolve_each` serves consecutive calls of ``execute``, which share a request. Each has a future.
+* `resolve_whole` serves one call of ``execute_many``, ``feed`` or ``feed_many``, with one future.
+* The connection of a client has its own function, which replies without futures.
+* So has this node's session (`session`), which retries the requests of ``execute`` and ``execute_many``.
+
+Only a request with one outcome for all its commands may be larger than a batch. Any request may be
+accepted in parts. A prefix of its commands is applied, and all the others fail for one reason.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from itertools import accumulate
+from typing import Any, Final, NamedTuple
+
+from mosaik.errors import (
+    ERROR_RESULTS,
+    CodecError,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+    ResultUnavailable,
+    VersionNotInForce,
+)
+from mosaik.primitives.position import Index, IndexRange, applied_from
+from mosaik.replica.calls.encoded_result import EncodedResult
+from mosaik.replica.calls.results import Pending, resolve_batch
+from mosaik.replica.requests.counting import count_results
+from mosaik.replica.telemetry.activity import Counters
+from mosaik.state_machine.values.shapes import ATOMS
+
+#: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
+MAX_BATCH_COMMANDS: Final = 512
+#: The most bytes in a batch, unless a single command is larger.
+MAX_BATCH_BYTES: Final = 512 * 1024
+#: The most bytes of calls that share a request. It is never split, and a renewal may be behind it.
+_MAX_JOINED_BYTES: Final = 256 * 1024
+#: The results that a call raises.
+_REFUSALS: Final = (*ERROR_RESULTS, VersionNotInForce, ResultUnavailable, Offline, OutcomeUnknown)
+
+
+def count_fitting(payloads: Sequence[bytes], start: int, commands: int, room: int) -> int:
+    """Return how many payloads from ``start`` on fit a batch that has ``commands``, and ``room`` in bytes."""
+    ends = list(accumulate(map(len, payloads[start : start + MAX_BATCH_COMMANDS - commands])))
+    return max(bisect_right(ends, room), 0 if commands else 1)
+
+
+class Outcomes(NamedTuple):
+    """The outcomes of the commands at the positions ``start:stop`` of a request.
+
+    Attributes:
+        first: The log index of the first of them. The others follow it. 0 with an error.
+        results: The result of each, as the applier returned it. It may be an `ErrorResult`, a
+            `VersionNotInForce`, an `EncodedResult` or an outcome of the session table.
+            Empty with an error, and for a feed.
+        error: None on success. Otherwise it returns the error for some of these commands: `Offline`,
+            `CodecError`, `VersionNotInForce`, `OutcomeUnknown`, `ClusterLost` or `GroupTerminated`.
+    """
+
+    start: int
+    stop: int
+    first: int
+    results: Sequence[Any]
+    error: Callable[[Sequence[Any]], MosaikError] | None = None
+
+
+class Request:
+    """Commands whose outcomes are reported in order, each once.
+
+    Args:
+        commands: The commands as the caller passed them. Errors carry them back.
+        futures: The futures that are all done when the request is.
+        report: Receives the outcomes. It is called within a turn, so it must not raise or submit.
+        is_whole: The request has one outcome for all its commands.
+        is_feed: A command succeeds when the leader has appended it, not when it is applied.
+        validate: Checks that all nodes can decode some commands from a position on, and returns where
+            they end. Checking ten thousand at once would stall the event loop. Nothing is sent until all
+            are checked, because one invalid command must reject the whole request.
+        validated: The position from which that is still to do.
+    """
+
+    #: Adds the session headers to the payloads from a position on, when they are sent.
+    wrap: Callable[[int, list[bytes]], list[bytes]] | None = None
+    #: True if the queue must send no more of it.
+    is_withdrawn = False
+    #: True if the leader has refused it for a reason that does not pass.
+    is_refused = False
+    #: Counts the outcomes, and how many it has counted. The attempts of a session have none.
+    counters: Counters | None = None
+    _counted = 0
+    #: True if it goes ahead of the queue and past all limits. It has no place in any order.
+    is_urgent = False
+    #: Why the request was rejected, or has an unknown outcome.
+    reason = ""
+    #: The trace context of its commands, if they have one.
+    trace = b""
+
+    def __init__(
+        self,
+        commands: list[Any],
+        payloads: list[bytes],
+        futures: list[Pending[Any]],
+        report: Callable[[Request, Outcomes], None],
+        *,
+        is_whole: bool = False,
+        is_feed: bool = False,
+        validate: Callable[[Sequence[Any], Sequence[bytes], int], int] | None = None,
+        validated: int = 0,
+    ) -> None:
+        self.commands = commands
+        self.payloads = payloads
+        self.futures = futures
+        self._report = report
+        self._is_whole = is_whole
+        self.is_feed = is_feed
+        #: None once all commands are validated and may be sent.
+        self.validate = validate
+        self._validated = validated
+        #: The total size of the payloads, in bytes.
+        self.size = sum(map(len, payloads))
+        #: The number of commands sent to a leader, and how many of those will never be applied.
+        self.sent = self.rejected = 0
+        #: The number of commands whose outcome was reported, and the log index of the first.
+        self.settled = self.first = 0
+        #: True while the request, and so all behind it, waits to learn the machine version in force.
+        self.is_paused = False
+        #: True if later calls of ``execute`` may join, without a check of their machine version.
+        self.is_open = False
+
+    @property
+    def is_settled(self) -> bool:
+        return self.settled >= len(self.payloads)
+
+    def add(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
+        """Add a call to a request that has not been sent. Return False if it is closed or full."""
+        size = self.size + len(payload)
+        if not self.is_open or size > _MAX_JOINED_BYTES or len(self.payloads) == MAX_BATCH_COMMANDS:
+            return False
+        self.size = size
+        self.commands.append(command)
+        self.payloads.append(payload)
+        self.futures.append(pending)
+        return True
+
+    def validate_more(self) -> bool:
+        """Continue the validation, if any. If a command is invalid, fail the request and return False."""
+        if self.validate is None:
+            return True
+        try:
+            end = self.validate(self.commands, self.payloads, self._validated)
+        except CodecError as error:
+            invalid = error  # Python unbinds `error` after this block.
+            self.fail(lambda: invalid)
+            return False
+        self._validated = end
+        if end >= len(self.commands):
+            self.validate = None
+        return True
+
+    def on_accepted(self, first: int, count: int) -> None:
+        """Record that the leader appended the next ``count`` commands from index ``first`` on."""
+        if self.is_feed:
+            self.first = self.first or first
+            self._settle(Outcomes(self.settled, self.settled + count, first, ()))
+
+    def on_applied(self, first: int, results: Sequence[Any], *, is_repeat: bool = False) -> None:
+        """Record that this node's state machine applied the next commands from index ``first`` on.
+
+        With ``is_repeat``, the results are those of other requests with the same idempotency keys.
+        """
+        if self.counters is not None and (start := self._counted) < len(self.payloads):
+            self._counted += len(results)
+            payloads = self.payloads[start : self._counted]
+            count_results(self.counters, payloads, results, is_repeat=is_repeat)
+        if not self.is_feed:
+            self.first = self.first or first
+            self._settle(Outcomes(self.settled, self.settled + len(results), first, results))
+
+    def reject(self, reason: str) -> None:
+        """Fail the request because its remaining commands will never be applied."""
+        is_in_flight = self.sent - self.rejected > self.settled
+        if is_in_flight or (self._is_whole and self.settled):
+            # Some commands may be in the log, so `Offline` would be false for the request as a whole.
+            self.mark_unknown(f"only a part of the batch was rejected ({reason})")
+        else:
+            if self.counters is not None:
+                self.counters.proposals_rejected += self._count_rest()
+            self.reason, message = reason, f"not applied: {reason}. Retrying is safe"
+            self._fail(lambda commands: Offline(message, commands))
+
+    def mark_unknown(self, reason: str) -> None:
+        if self.counters is not None:
+            self.counters.proposals_unknown += self._count_rest()
+        self.reason = reason
+        message = (
+            f"outcome unknown: {reason}. The command may have been applied; check before retrying"
+        )
+        self._fail(lambda commands: OutcomeUnknown(message, commands))
+
+    def _count_rest(self) -> int:
+        counted, self._counted = self._counted, len(self.payloads)
+        return self._counted - counted
+
+    def fail(self, error: Callable[[], MosaikError]) -> None:
+        self._fail(lambda _: error())
+
+    def _fail(self, error: Callable[[Sequence[Any]], MosaikError]) -> None:
+        self._settle(Outcomes(self.settled, len(self.payloads), 0, (), error))
+
+    def _settle(self, outcomes: Outcomes) -> None:
+        # A request that spans batches may have failed while one of them was still in flight.
+        if self.settled < len(self.payloads):
+            self.settled = outcomes.stop
+            self._report(self, outcomes)
+
+
+def resolve_each(request: Request, outcomes: Outcomes) -> None:
+    """Resolve the future of each command with its own outcome."""
+    start, stop, first, results, error = outcomes
+    futures = request.futures[start:stop]
+    if error is not None:
+        for command, pending in zip(request.commands[start:stop], futures, strict=True):
+            if not pending.done():
+                pending.set_exception(error([command]))
+        return
+    commands = request.commands[start:stop]
+    for pending, applied, result, command in zip(
+        futures, applied_from(first), results, commands, strict=False
+    ):
+        if pending.done():
+            continue
+        value = result.decode(command) if type(result) is EncodedResult else result
+        if type(value) not in ATOMS and isinstance(value, _REFUSALS):
+            pending.set_exception(value)
+        else:
+            applied.result = value
+            pending.set_result(applied)
+
+
+def resolve_whole(*, many: bool, feed: bool) -> Callable[[Request, Outcomes], None]:
+    """Return a function that resolves a request's one future, with a range of indices if ``many``.
+
+    The future completes with the last command, or with the first one that fails. That of a ``feed`` gets no
+    results of the state machine.
+    """
+    results: list[Any] = []
+
+    def report(request: Request, outcomes: Outcomes) -> None:
+        pending, last = request.futures[0], outcomes.first + outcomes.stop - outcomes.start - 1
+        pairs = zip(
+            outcomes.results, request.commands[outcomes.start : outcomes.stop], strict=False
+        )
+        results.extend(it.decode(call) if type(it) is EncodedResult else it for it, call in pairs)
+        if pending.done() or outcomes.stop < len(request.payloads):
+            return
+        if outcomes.error is not None:
+            pending.set_exception(outcomes.error(request.commands))
+        elif feed:
+            pending.set_result(IndexRange(request.first, last) if many else Index(last))
+        else:
+            resolve_batch(pending, request.first, last, results)
+
+    return report

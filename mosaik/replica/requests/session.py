@@ -1,0 +1,321 @@
+"""This node's session, which makes the commands of ``execute`` exactly-once.
+
+Theory of operation
+-------------------
+An *execution* is a request as its callers see it. It passes through the queue as an *attempt*: a second
+request with the same commands, which get their session headers when they are sent. When an attempt
+fails, all unfinished executions are queued again in order, under the sequence numbers that they have.
+The session table (`mosaik.replica.sessions.session_table`) skips duplicates and keeps the order.
+No work is done per command except for its header, and one timer serves all deadlines.
+
+This node applies its own commands, so the table reports their results here, whichever attempt brought
+them into the log. Cached results are needed only for commands that a snapshot has skipped.
+
+An execution is *in doubt* once an attempt has ended that may be in a log. At its deadline, or when its
+session has ended, it then fails with `OutcomeUnknown`. Any other fails with `Offline`, or moves to a new
+session.
+
+Each attempt of a *deferred* command is logged, and may be repeated for as long as a member restarts. So only
+that command is repeated. Those behind it are *held* outside the queue until a command has an outcome.
+The leader may soon defer the next one, so they then go in rounds, each twice as large as the one before.
+
+A command of ``feed`` normally has no session. It would overtake an execution that must be repeated, so it
+becomes an execution itself while any is unfinished.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from sys import maxsize
+from typing import Any, Final
+
+from mosaik.errors import MosaikError, Offline, OutcomeUnknown, TooManyKeys
+from mosaik.primitives.session_header import SessionId, stamp
+from mosaik.replica.calls.key_conflict import name_generated_fields
+from mosaik.replica.calls.results import result_unavailable
+from mosaik.replica.calls.tracing import TraceTable, numbers_of
+from mosaik.replica.requests.request import Outcomes, Request
+from mosaik.replica.sessions.idempotency import KeysFull
+from mosaik.replica.sessions.session_table import (
+    CachedResult,
+    Deferred,
+    SessionTable,
+    Skipped,
+)
+from mosaik.state_machine.values.result_codec import UnavailableResult
+
+#: Seconds between a failure and the next attempt, and the precision of deadlines.
+_TICK: Final = 0.02
+#: A node that notices a deadline this many seconds late was not running, as at a breakpoint.
+_STALL: Final = 0.5
+#: It then gets these seconds, once, to learn the outcome of a command that it has sent.
+_GRACE: Final = 1.0
+
+
+class _Execution:
+    """A request until it has an outcome. ``sequence`` is that of its first command, or 0 until it is sent."""
+
+    attempt: Request | None = None
+    #: The position in the request at which the attempt ends.
+    attempt_end = 0
+    sequence = 0
+    is_in_doubt = False
+    has_had_grace = False
+
+    def __init__(self, request: Request, key: bytes, timeout: float, now: float) -> None:
+        self.request = request
+        self.key = key
+        self.timeout = timeout
+        self.started = now
+        self.deadline = now + timeout
+
+
+class OwnSession:
+    """The unfinished executions of this node, in order.
+
+    ``enqueue`` puts an attempt into the queue, and ``wake`` schedules a turn that calls `advance`.
+    The commands are those of ``caller``, or with the empty name, of this node.
+    """
+
+    def __init__(
+        self,
+        table: SessionTable,
+        enqueue: Callable[[Request], None],
+        wake: Callable[[], None],
+        traces: TraceTable,
+        caller: str = "",
+    ) -> None:
+        self._caller, self._stamp = caller, stamp(caller)
+        self._table = table
+        self._enqueue = enqueue
+        self._wake = wake
+        self._traces = traces
+        self._clock = asyncio.get_running_loop().time
+        self._id: SessionId | None = None
+        self._next_sequence = 1
+        #: The first one is never finished. Later ones may be.
+        self.executions: Final[deque[_Execution]] = deque()
+        #: When `advance` must next be called, and until when nothing is sent after a failure.
+        self.due, self.paused_until = inf, -inf
+        #: True from the failure of an attempt until `retry`.
+        self.has_failed = False
+        #: Why the last attempt failed, unless a command has been applied since.
+        self._reason = ""
+        #: After a deferral, the most commands in the next round. 0 if there is no such limit.
+        self._window = 0
+        #: The number and the bytes of the held commands, which count against the limits of the queue.
+        self.held = self.held_size = 0
+
+    def submit(self, request: Request, key: bytes, timeout: float) -> None:
+        """Start an execution. ``key`` is the `SessionHeader.key` of its only command, or empty."""
+        if not self.executions and self._id is not None and self._table.has_ended(self._id):
+            self._forget_id()  # Once the command is in doubt, it could not move to a new session.
+        execution = _Execution(request, key, timeout, self._clock())
+        self.executions.append(execution)
+        self.due = min(self.due, execution.deadline)
+        if self._window:
+            self._hold(request)
+            self._wake()  # for its deadline
+        else:
+            self._attempt(execution)
+
+    def _end_rounds(self) -> None:
+        """Forget a deferral. No execution may be left."""
+        if self._window:
+            self._window, self.has_failed = 0, False
+            self.held = self.held_size = 0
+            self._wake()
+
+    def _hold(self, request: Request) -> None:
+        request.is_open = False
+        self.held += len(request.payloads) - request.settled
+        self.held_size += request.size
+
+    def advance(self, now: float, hold_reason: str) -> None:
+        """Give up on the executions whose deadline has passed. There must be an execution."""
+        last = self.executions[-1]
+        if last.attempt is not None and now > last.started + _TICK:
+            last.attempt.is_open = False  # A command that joins shares the deadline.
+        if now < self.due:
+            return
+        reason = hold_reason or self._reason or "no leader has confirmed it"
+        for execution in [each for each in self.executions if now >= each.deadline]:
+            was_stalled = now > execution.deadline + _STALL
+            if was_stalled and execution.sequence and not execution.has_had_grace:
+                execution.deadline, execution.has_had_grace = now + _GRACE, True
+                continue
+            self._give_up(execution, f"timed out after {execution.timeout:g} s ({reason})")
+        deadlines = (each.deadline for each in self.executions)
+        self.due = max(min(deadlines, default=inf), now + _TICK)
+
+    def retry(self) -> None:
+        """Queue the executions again. Call it after a failure, before anything else is queued or sent."""
+        self.has_failed = False
+        self.held = self.held_size = 0
+        room = self._window or maxsize
+        for execution in self.executions:
+            self._withdraw(execution)
+            request = execution.request
+            if request.is_settled:
+                continue
+            if room > 0:
+                self._attempt(execution, room)
+            else:
+                self._hold(request)
+            room -= len(request.payloads) - request.settled
+        if room > 0:
+            self._window = 0
+
+    def give_up_all(self, reason: str) -> None:
+        while self.executions:
+            self._give_up(self.executions.popleft(), reason)
+
+    def fail_all(self, error: Callable[[], MosaikError]) -> None:
+        while self.executions:
+            execution = self.executions.popleft()
+            self._withdraw(execution)
+            execution.request.fail(error)
+        self._end_rounds()
+
+    def _attempt(self, execution: _Execution, limit: int = maxsize) -> None:
+        """Queue an execution's unfinished commands: at most ``limit``, unless it has never been sent."""
+        request, done = execution.request, execution.request.settled
+        # The first attempt shares the lists, so a command that joins it also joins the execution.
+        payloads = request.payloads[done:] if done else request.payloads
+        if len(payloads) > limit and execution.sequence:
+            payloads = payloads[:limit]
+        report = partial(self._on_outcomes, execution, done)
+        attempt = Request(request.commands, payloads, request.futures, report, is_whole=True)
+        attempt.wrap, attempt.validate = partial(self._wrap, execution, done), request.validate
+        attempt.is_open, request.is_open = request.is_open, False
+        execution.attempt, execution.attempt_end = attempt, done + len(payloads)
+        self._enqueue(attempt)
+
+    def _wrap(
+        self, execution: _Execution, offset: int, start: int, commands: list[bytes]
+    ) -> list[bytes]:
+        """Add the headers to an attempt's commands from position ``start`` on, which are sent now."""
+        if self._id is None:
+            self._id = SessionId.generate(self._table.epoch, is_member=True)
+            self._table.observers[self._id.number, self._caller] = self._on_applied
+        if not execution.sequence:
+            execution.sequence, execution.request.validate = self._next_sequence, None
+            self._next_sequence += len(execution.request.payloads)
+        sequence, first = execution.sequence + offset + start, self.executions[0]
+        unanswered = first.sequence + first.request.settled
+        if len(commands) == 1:
+            payloads = [self._id.header(unanswered, sequence, execution.key) + commands[0]]
+        else:
+            payloads = self._id.wrap(unanswered, sequence, commands)
+        if execution.request.trace:
+            for number in numbers_of(payloads):
+                self._traces.add(number, execution.request.trace)
+        return [self._stamp + each for each in payloads] if self._stamp else payloads
+
+    def _on_applied(self, sequence: int, index: int, results: Sequence[Any]) -> None:
+        self._reason = ""
+        if self._window:
+            self._window += len(results)
+        while self.executions and (first := self.executions[0]).sequence:
+            request = first.request
+            at = first.sequence + request.settled - sequence
+            if not 0 <= at < len(results):
+                return
+            count = len(request.payloads) - request.settled
+            request.on_applied(index + at, results[at : at + count])
+            self._prune()
+
+    def _on_outcomes(
+        self, execution: _Execution, offset: int, attempt: Request, outcomes: Outcomes
+    ) -> None:
+        """Handle what `_on_applied` does not see: failures, duplicates and refusals."""
+        request = execution.request
+        if attempt is not execution.attempt or request.settled >= offset + outcomes.stop:
+            return
+        if outcomes.error is not None:
+            error = outcomes.error(())
+            if isinstance(error, Offline | OutcomeUnknown):
+                self._on_failure(execution, attempt.reason, isinstance(error, OutcomeUnknown))
+                if attempt.is_refused:
+                    self._give_up(execution, attempt.reason)
+            else:
+                request.fail(partial(outcomes.error, ()))
+        skip = max(0, request.settled - offset - outcomes.start)
+        # Without a key, a cached result is that of an earlier attempt of this request.
+        is_repeat = bool(execution.key)
+        for index, outcome in enumerate(outcomes.results[skip:], outcomes.first + skip):
+            if isinstance(outcome, Skipped | Deferred):
+                self._on_skipped(execution, outcome)
+                break
+            if self._window:
+                self._window += 1
+            if not isinstance(outcome, CachedResult):
+                request.on_applied(index, [outcome])
+            elif isinstance(outcome.result, KeysFull):
+                request.on_applied(index, [TooManyKeys(str(outcome.result), request.commands)])
+            elif isinstance(outcome.result, UnavailableResult):
+                applied_at, encoded = outcome.applied_at, outcome.result.encoded
+                error = result_unavailable(applied_at, encoded, request.commands)
+                request.on_applied(applied_at, [error], is_repeat=is_repeat)
+            else:
+                name_generated_fields(outcome.result, request.commands)
+                request.on_applied(outcome.applied_at, [outcome.result], is_repeat=is_repeat)
+        self._prune()
+
+    def _on_skipped(self, skipped: _Execution, outcome: Skipped | Deferred) -> None:
+        has_ended = outcome is Skipped.NO_SESSION
+        reason = "this node's session has expired" if has_ended else "an earlier command failed"
+        if isinstance(outcome, Deferred):
+            reason, self._window = str(outcome), 1
+        elif outcome is Skipped.NO_COMMAND:
+            reason = "its idempotency key had just expired"
+        self._on_failure(skipped, reason, is_unknown=False)
+        if not has_ended:
+            return
+        self._forget_id()
+        for execution in list(self.executions):
+            # The table also refuses the attempts that are behind this one.
+            self._withdraw(execution, may_apply=False)
+            execution.sequence = 0
+            if execution.is_in_doubt:
+                self._give_up(execution, reason)
+
+    def _forget_id(self) -> None:
+        if self._id is not None:
+            del self._table.observers[self._id.number, self._caller]
+            self._id = None
+
+    def _on_failure(self, execution: _Execution, reason: str, is_unknown: bool) -> None:
+        self._withdraw(execution, may_apply=is_unknown)
+        if not self.has_failed:
+            self.has_failed, self._reason, self.paused_until = True, reason, self._clock() + _TICK
+            self._wake()
+
+    def _withdraw(self, execution: _Execution, *, may_apply: bool = True) -> None:
+        """Stop following the attempt, and send no more of it."""
+        attempt, execution.attempt = execution.attempt, None
+        if attempt is not None:
+            attempt.is_withdrawn, attempt.is_open = True, False
+            execution.is_in_doubt |= may_apply and attempt.sent > 0
+
+    def _give_up(self, execution: _Execution, reason: str) -> None:
+        self._withdraw(execution)
+        if execution.is_in_doubt:
+            execution.request.mark_unknown(reason)
+        else:
+            execution.request.reject(reason)
+        self._prune()
+
+    def _prune(self) -> None:
+        executions = self.executions
+        while executions and executions[0].request.is_settled:
+            self._withdraw(executions.popleft())
+        if not self._window:
+            return
+        if not executions:
+            self._end_rounds()
+        elif (first := executions[0]).attempt is None or first.request.settled >= first.attempt_end:
+            self.has_failed = True  # The round is over, so `retry` starts the next.
+            self._wake()

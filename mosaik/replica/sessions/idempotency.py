@@ -1,0 +1,53 @@
+"""What the session table needs around its idempotency keys: their limits, their hashes and their refusal.
+
+The keys themselves are in `mosaik.replica.sessions.keys`.
+"""
+
+from typing import Final
+
+from blake3 import blake3
+
+from mosaik.errors import Rejected
+from mosaik.primitives.hard_state import SnapshotMetadata
+from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
+from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, SessionHeader
+from mosaik.replica.sessions.keys.shares import Limit
+
+#: How long an unused session is kept, in milliseconds of log time: one day.
+SESSION_MS: Final = 24 * 60 * 60 * 1000
+MAX_KEYS: Final = DEFAULT_KEY_LIMITS.count
+#: A session's result is dropped once newer ones have this many bytes.
+MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
+
+
+def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
+    """Return the limits for the entry that follows those of ``metadata``."""
+    settings = metadata.configs[-1][1].settings if metadata.configs else None
+    if settings is None or settings.key_limits is None:
+        return KeyLimits(MAX_KEYS, DEFAULT_KEY_LIMITS.period_ms)
+    return settings.key_limits
+
+
+def scoped_key(header: SessionHeader) -> bytes:
+    """Return the hashes of key and command. The first covers the scope already, and now the caller too."""
+    key, command = header.key[:KEY_SIZE], header.key[-FINGERPRINT_SIZE:]
+    return blake3(key + header.caller.encode()).digest(KEY_SIZE) + command
+
+
+class KeysFull(Rejected):
+    """The refusal of a new key. It is cached as a rejection, and its caller gets `TooManyKeys`."""
+
+
+def refusal_of(limit: Limit, limits: KeyLimits) -> KeysFull:
+    """Return the refusal of a key that would exceed a limit."""
+    holder = {
+        Limit.SCOPE: "the key's scope already has its share of",
+        Limit.CREDENTIAL: "the caller's credential already has its share of",
+        Limit.TABLE: "the group already remembers",
+    }[limit]
+    plain = " Keys without a scope count as one scope." if limit is Limit.SCOPE else ""
+    return KeysFull(
+        f"not applied: {holder} {limit.of(limits.count)} idempotency keys of the last "
+        f"{limits.period_ms // 1000} s ({limit.describe(limits.count)}).{plain} Retry when older "
+        "keys have expired, or raise that setting with `mosaik reconfigure`"
+    )

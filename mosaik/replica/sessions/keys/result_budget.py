@@ -1,0 +1,70 @@
+"""`ResultBudget`: the room for the results of idempotency keys, which the groups of a node share.
+
+Results may take a tenth of the volume that holds the data directory. Each snapshot has a copy of them, so
+with the default policy they fill up to four tenths while a snapshot is written. A group may use whatever the
+others leave, and at least an equal part. So an idle group costs a busy one nothing, and a budget shrinks
+only as fast as other groups add results, which leaves the status time to warn.
+"""
+
+import shutil
+import time
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from typing import Final
+
+from mosaik._util.loops import io_executor, run_io, start_in_thread
+from mosaik.replica.sessions.keys.pages import MEMORY_BUDGET, PageStore
+
+#: The results of all groups take at most this fraction of the volume.
+_VOLUME_SHARE: Final = 0.1
+#: The least seconds between two measurements of the volume, which an operator may enlarge.
+_MEASURE_INTERVAL: Final = 10.0
+
+
+class ResultBudget:
+    """Sets the ``file_budget`` of each group that may have a page file."""
+
+    def __init__(self) -> None:
+        self._data_dir = Path()
+        #: The bytes for all groups. It stays at this if the volume does not tell its size.
+        self._total = MEMORY_BUDGET
+        self._measured_at = -inf
+        self._used: Final[dict[PageStore, int]] = {}
+
+    async def join(self, store: PageStore, data_dir: Path) -> None:
+        """Give a starting group its budget, before it loads any results."""
+        if not self._used:
+            self._data_dir = data_dir
+            self._measured_at = time.monotonic()
+            await run_io(self._data_dir, self._measure)
+        self._used[store] = 0
+        self._divide()
+
+    def update(self, store: PageStore, used: int) -> None:
+        """Note the bytes of a group's results. It is quick while those stay the same."""
+        if self._used[store] == used:
+            return
+        self._used[store] = used
+        self._divide()
+        if time.monotonic() - self._measured_at > _MEASURE_INTERVAL:
+            self._measured_at = time.monotonic()
+            measuring = start_in_thread(io_executor(self._data_dir), self._measure)
+            measuring.add_done_callback(lambda _: self._divide())
+
+    def leave(self, store: PageStore) -> None:
+        self._used.pop(store, None)
+        self._divide()
+
+    def _measure(self) -> None:
+        with suppress(OSError):
+            self._total = (
+                int(shutil.disk_usage(self._data_dir).total * _VOLUME_SHARE) or self._total
+            )
+
+    def _divide(self) -> None:
+        free = self._total - sum(self._used.values())
+        users = sum(map(bool, self._used.values()))
+        for store, used in self._used.items():
+            equal_part = self._total // (users + (not used))
+            store.file_budget = max(equal_part, used + free)

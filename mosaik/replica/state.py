@@ -1,0 +1,301 @@
+"""The observable state of a running group, and the publisher that keeps it current.
+
+`Group` reads its properties from `GroupState`, and `When` waits on it.
+"""
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from mosaik.consensus import Event, EventKind, View
+from mosaik.encoding.digest import short
+from mosaik.errors import ClusterLost, GroupTerminated
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import Configuration, Replica
+from mosaik.primitives.position import Cursor, Index
+from mosaik.replica.bonds.bond import Bond, BondTable
+from mosaik.replica.bonds.interface import BondTermination
+from mosaik.replica.calls.results import Pending, Watch
+from mosaik.replica.telemetry.activity import Activity, IndexTimer
+from mosaik.replica.telemetry.expiries import Expiries
+from mosaik.replica.telemetry.limits import NodeLimits
+from mosaik.replica.telemetry.resource_reports import ResourceReport
+
+#: A member is lagging if it lacks an entry that was committed this many seconds ago.
+LAG_SECONDS: Final = 5
+#: Why a fenced member refuses a request; see `mosaik.replica.fence`.
+FENCED: Final = (
+    "this member is fenced, because its state differs from the majority's; use another member, and "
+    'see "A member has diverged" in the runbook'
+)
+
+
+class CommitHistory:
+    """The recent values of the commit index, one per second.
+
+    They turn a lag in entries, which is large whenever the throughput is high, into a lag in time.
+    """
+
+    def __init__(self) -> None:
+        #: Each second in which the index rose, and its last value in that second.
+        self._samples: deque[tuple[int, int]] = deque(maxlen=LAG_SECONDS + 2)
+
+    def add(self, index: int) -> None:
+        second = int(time.monotonic())
+        if self._samples and self._samples[-1][0] == second:
+            self._samples.pop()
+        self._samples.append((second, index))
+
+    def old_index(self) -> int:
+        """Return an index that was committed at least `LAG_SECONDS` ago, or 0."""
+        limit = int(time.monotonic()) - LAG_SECONDS
+        return max((index for second, index in self._samples if second < limit), default=0)
+
+
+class GroupState:
+    """The values of a group that the application can read or wait for.
+
+    Attributes:
+        cluster: The id of the last bootstrapped cluster that this node has belonged to, or empty.
+        position_waits: The waits for a position in that cluster's log, as an ordered set.
+        log_cluster: The id of the cluster whose log this node holds now, or empty. Unlike ``cluster``, it
+            is known after a restart without a quorum.
+        online: True if a leader is known and this node has caught up; see `When.online`.
+        voter: True if this node is a voter in the committed configuration.
+        draining: True once the group is being closed on this node. Clients then go elsewhere.
+        fenced: The index at which this member's state differed from the majority's, or 0.
+        machine_version: The machine version in force after the last applied entry.
+        last_view: The core's view after its last step, even while the store is closed.
+        write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
+        clients: The name of each connected client and the generation of its key, by its connection.
+        node_limits: The limits that the group shares with the others on its node.
+    """
+
+    def __init__(self) -> None:
+        self.cluster: Watch[bytes] = Watch(b"")
+        self.position_waits: WeakKeyDictionary[Pending[Any], None] = WeakKeyDictionary()
+        self.log_cluster: Watch[bytes] = Watch(b"")
+        self.leader: Watch[PeerId | None] = Watch(None)
+        self.online: Watch[bool] = Watch(value=False)
+        self.voter: Watch[bool] = Watch(value=False)
+        self.term = 0
+        self.commit_index = 0
+        self.applied: Watch[Index] = Watch(Index(0))
+        self.machine_version: Watch[int] = Watch(1)
+        self.log: Watch[Cursor] = Watch(Cursor())
+        self.quorum_lost: Watch[bool] = Watch(value=False)
+        self.draining: Watch[bool] = Watch(value=False)
+        self.fenced: Watch[int] = Watch(0)
+        self.configuration: Watch[Configuration] = Watch(Configuration())
+        #: Whether `mosaik node` has found that the files on disk differ from the code that runs.
+        self.has_outdated_code = False
+        #: The default quota that fits this member's memory: 0 for no limit, and None until it is measured.
+        self.fitting_quota: int | None = 0
+        #: Returns the last measurement of the node's memory and disks.
+        self.resources: Callable[[], tuple[ResourceReport, ...]] = tuple
+        #: The other members whose logs are on the same database server.
+        self.server_peers: tuple[bytes, ...] = ()
+        self.commit_history = CommitHistory()
+        self.last_view: View | None = None
+        self.write_blocker = ""
+        self.clients: dict[object, tuple[str, int]] = {}
+        self.expiries: Final = Expiries()
+        self.node_limits = NodeLimits()
+
+    def end(self, error: Callable[[], GroupTerminated]) -> None:
+        """Fail all waiters, because the group has ended."""
+        self.leader.end(error)
+        self.online.end(error)
+        self.voter.end(error)
+        self.applied.end(error)
+        self.log.end(error)
+        self.machine_version.end(error)
+        self.quorum_lost.end(error)
+        self.draining.end(error)
+        self.fenced.end(error)
+
+
+_LEVELS: Final = {
+    EventKind.QUORUM_LOST: logging.WARNING,
+    EventKind.DIVERGENT_CLUSTER: logging.ERROR,
+    EventKind.CLUSTER_LOST: logging.ERROR,
+    EventKind.STORE_ROLLED_BACK: logging.ERROR,
+    EventKind.QUARANTINED: logging.ERROR,
+    EventKind.SUSPECT_TAIL: logging.WARNING,
+    EventKind.NEVER_VOTES: logging.WARNING,
+    EventKind.VOLATILE_GROUP: logging.WARNING,
+    EventKind.CLOCK_JUMP: logging.WARNING,
+    EventKind.BUG: logging.CRITICAL,
+}
+
+
+class StatePublisher:
+    """The writer of a `GroupState`. It also records elections, the core's events and latencies."""
+
+    def __init__(self, activity: Activity, state: GroupState, bonds: BondTable) -> None:
+        self._activity = activity
+        self._bonds = bonds
+        self._state = state
+        self._leader: Replica | None = None
+        #: The node is online once it has applied this index. 0 while it has no usable leader.
+        self._catch_up_index = 0
+        self._is_suspended = False
+        self._is_held = False
+        #: The leader and term that were recorded last, and the last term of this node's campaigns.
+        self._leadership: tuple[Replica | None, int] = (None, 0)
+        self._campaign_term = 0
+        #: The cluster that the node belonged to at its start, or has joined since.
+        self._cluster_id: bytes | None = None
+        self.commit_timer = IndexTimer(activity.commit_latency)
+        self._apply_timer = IndexTimer(activity.apply_latency)
+
+    def publish(self, view: View, *, write_blocker: str = "") -> None:
+        """Update the state after a step of the core. The node is offline while writes are blocked."""
+        state, leader = self._state, view.leader
+        if leader is not self._leader:
+            self._leader = leader
+            state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
+        state.term, state.write_blocker = view.term, write_blocker
+        if view.bootstrapped:
+            state.cluster.set(view.cluster_id)
+        state.log_cluster.set(view.cluster_id if view.last_index > 1 else b"")  # 1 is a proposal.
+        self._record_role(view)
+        self.on_progress(view)
+        state.voter.set(view.is_voter)
+        state.configuration.set(view.configuration)
+        connected = view.online and view.bootstrapped and not write_blocker
+        self._catch_up_index = view.catch_up_index if connected else 0
+        self._update_online()
+        if connected:
+            # A rebuilt core does not know that the quorum was lost, so it never reports it
+            # restored.
+            state.quorum_lost.set(False)
+
+    def on_progress(self, view: View) -> None:
+        """Update the indices. That is enough after a routine step."""
+        state = self._state
+        state.last_view = view
+        if state.log.value != (view.last_term, view.last_index):
+            state.log.set(Cursor(view.last_term, view.last_index))
+        if view.is_leader:
+            self.commit_timer.start(view.last_index)
+            self.commit_timer.finish(view.commit_index)
+        # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
+        if view.commit_index > state.commit_index:
+            state.commit_index = view.commit_index
+            state.commit_history.add(view.commit_index)
+        if view.applicable_index > state.applied.value and state.online.value:
+            self._apply_timer.start(view.applicable_index)
+
+    def _record_role(self, view: View) -> None:
+        if view.term != self._campaign_term and (view.is_leader or view.role == "candidate"):
+            self._campaign_term = view.term
+            self._activity.counters.elections += 1
+        if (view.leader, view.term) != self._leadership:
+            self._record_leader(view)
+        if self._cluster_id is None:
+            self._cluster_id = view.cluster_id if view.last_index else b""
+        elif view.cluster_id != self._cluster_id and view.bootstrapped:
+            self._cluster_id, cluster = view.cluster_id, short(view.cluster_id)
+            self._activity.record("joined", f"joined cluster {cluster}", cluster=cluster)
+
+    def _record_leader(self, view: View) -> None:
+        (previous, previous_term), self._leadership = self._leadership, (view.leader, view.term)
+        self.commit_timer.reset()
+        if view.leader is not None:
+            leader = short(view.leader.peer)
+            bond = self._bonds.get(view.leader.peer)
+            label = bond.peer().entry.label if bond else leader
+            name = f"this node ({leader})" if view.is_leader else label
+            self._activity.counters.leader_changes += 1
+            message = f"{name} is the leader in term {view.term}"
+            self._activity.record("leader_elected", message, leader=leader, term=view.term)
+        elif previous is not None:
+            leader = short(previous.peer)
+            message = f"no leader is known; {leader} led term {previous_term}"
+            self._activity.record("leader_lost", message, leader=leader, term=previous_term)
+
+    def on_bonded(self, bond: Bond) -> None:
+        message = f"connected to {bond.peer().entry.label}"
+        self._activity.record("member_connected", message, peer=bond.remote.short)
+
+    def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
+        peer, name, reason = bond.remote.short, bond.peer().entry.label, termination.reason
+        message = f"{name} shut down" if termination.departed else f"disconnected from {name}"
+        self._activity.record("member_disconnected", message, detail=reason, peer=peer)
+
+    def on_committed(self, index: int) -> None:
+        """Record that ``index`` is committed, although the core has yet to learn that."""
+        self._state.commit_index = max(self._state.commit_index, index)
+
+    def on_applied(self, index: int, machine_version: int) -> None:
+        self._activity.counters.entries_applied += index - self._state.applied.value
+        self._apply_timer.finish(index)
+        self._set_applied(index, machine_version)
+
+    def on_restored(self, index: int, machine_version: int) -> None:
+        self._apply_timer.reset()
+        self._set_applied(index, machine_version)
+
+    def _set_applied(self, index: int, machine_version: int) -> None:
+        state = self._state
+        if machine_version != state.machine_version.value:
+            state.machine_version.set(machine_version)
+        state.applied.set(Index(index))
+        if not state.online.value or index < self._catch_up_index:
+            self._update_online()
+
+    def on_machine_reset(self) -> None:
+        """Reset the indices. The log that is applied next may belong to another cluster."""
+        self._state.commit_index = self._catch_up_index = 0
+        self._state.commit_history = CommitHistory()
+        self.on_restored(0, 1)
+        self._update_online()
+
+    def set_suspended(self, *, is_suspended: bool) -> None:
+        """Report the node as offline while its machine is being restored."""
+        self._is_suspended = is_suspended
+        self._update_online()
+
+    def hold(self, *, is_held: bool) -> None:
+        """Keep the node from coming online while it records its schema. One that is online stays so."""
+        was_held, self._is_held = self._is_held, is_held
+        if was_held and not is_held:
+            self._update_online()
+
+    def _update_online(self) -> None:
+        online = self._state.online
+        is_caught_up = 0 < self._catch_up_index <= self._state.applied.value
+        online.set(is_caught_up and not self._is_suspended and (online.value or not self._is_held))
+
+    def on_detached(self) -> None:
+        """Report the node as offline and leaderless while its store is being reopened."""
+        self._leader = None
+        self._state.leader.set(None)
+        self._state.voter.set(False)
+        self._catch_up_index = 0
+        self._update_online()
+
+    def on_event(self, event: Event) -> None:
+        kind = event.kind
+        name, message = kind.name.lower(), f"{kind}: {event.detail}" if event.detail else str(kind)
+        if kind is EventKind.JOINED:  # This is only the request. `_record_role` sees the result.
+            name, message = "joining", event.detail
+        elif kind is EventKind.BOOTSTRAPPED:
+            message = f"bootstrapped cluster {short(bytes.fromhex(event.detail))}"
+        elif kind is EventKind.QUORUM_LOST:  # The core knows no tickets, and may advise a recovery.
+            remedy = self._state.expiries.quorum_remedy(self._state.configuration.value)
+            message = f"{kind}. {remedy}" if remedy else message
+        self._activity.record(name, message, _LEVELS.get(kind, logging.INFO))
+        if kind is EventKind.QUORUM_LOST:
+            self._state.quorum_lost.set(True)
+        elif kind is EventKind.CLUSTER_LOST:  # The next cluster reuses the indices.
+            for wait in list(self._state.position_waits):
+                if not wait.done():
+                    wait.set_exception(ClusterLost("the position belongs to a lost cluster"))
+                    wait.exception()  # Retrieved, so that asyncio does not log it.
+        elif kind is EventKind.QUORUM_RESTORED:
+            self._state.quorum_lost.set(False)

@@ -1,0 +1,9 @@
+"""Backups of a running group: one file on request, or the continuous shipping of its log.
+
+* `online` streams a backup file, in the format of `mosaik.storage.backup`.
+* `shipping/` runs the continuous backup, and `bucket/` is what it stores.
+* `header` describes the log for both.
+* `reports` and `problems` are the backup's part of the status.
+
+A restore needs a stopped node, so it is in `mosaik.admin`.
+"""

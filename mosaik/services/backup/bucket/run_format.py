@@ -1,0 +1,134 @@
+"""The bytes of a run, before encryption. This module does no I/O.
+
+::
+
+    "MSKR", format (2 bytes), then repeatedly: length (4) ‖ one zstd frame with its size and checksum
+
+The first frame holds the `RunHeader` as MessagePack, and each later one whole entries, single or in
+batches as the log stores them (`mosaik.primitives.run`). A run needs no trailer:
+the entries' checksums form a chain, and the object's name has both of its ends.
+"""
+
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import zstandard
+
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.errors import CodecError
+from mosaik.primitives.entry import MAX_ENTRY_SIZE, Corruption, Entry
+from mosaik.primitives.hard_state import LOG_FORMAT
+from mosaik.primitives.position import Count
+from mosaik.primitives.run import Entries, decode_runs
+from mosaik.services.backup.bucket.names import CONTINUOUS_FORMAT
+
+_PREAMBLE: Final = struct.pack(">4sH", b"MSKR", CONTINUOUS_FORMAT)
+_LENGTH: Final = struct.Struct(">I")
+#: A frame ends with the batch that brings it to this many uncompressed bytes.
+_FRAME_SIZE: Final = 256 * 1024
+#: The limit in bytes of a frame, compressed or not.
+_MAX_FRAME: Final = MAX_ENTRY_SIZE + 4 * _FRAME_SIZE
+
+
+class RunHeader(msgspec.Struct, frozen=True, array_like=True):
+    """The log that a run is of, and what a restore needs to know besides its entries.
+
+    The generations of the group key below ``key_floor`` are retired. ``log_format`` is that of `HardState`.
+    """
+
+    group: bytes
+    cluster_id: bytes
+    key_floor: Count = 0
+    log_format: Count = LOG_FORMAT
+
+
+_header_codec: Final[Codec[RunHeader]] = PlainCodec(RunHeader, limit=1024)
+
+
+class RunEncoder:
+    """Turns a run into bytes: `start`, and then `entries` any number of times."""
+
+    def __init__(self) -> None:
+        self._compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
+
+    def start(self, header: RunHeader) -> bytes:
+        return _PREAMBLE + self._frame(_header_codec.encode(header))
+
+    def entries(self, entries: Sequence[Entry[Any]]) -> bytes:
+        """Return the frames of consecutive entries. `Entries` keep their batches, and cost nothing each."""
+        if isinstance(entries, Entries):
+            records = [batch.encoded for batch in entries.runs]
+        else:
+            records = [entry.sealed for entry in entries]
+        frames: list[bytes] = []
+        start = size = 0
+        for end, record in enumerate(records, 1):
+            size += len(record)
+            if size >= _FRAME_SIZE or end == len(records):
+                frames.append(self._frame(b"".join(records[start:end])))
+                start, size = end, 0
+        return b"".join(frames)
+
+    def _frame(self, plain: bytes) -> bytes:
+        compressed = self._compressor.compress(plain)
+        return _LENGTH.pack(len(compressed)) + compressed
+
+
+class RunDecoder:
+    """Turns the bytes of a run into its header and sequences of entries. Wrong bytes raise `CodecError`.
+
+    Each sequence is verified by itself. The caller checks that it continues the one before.
+    """
+
+    def __init__(self) -> None:
+        self._decompressor = zstandard.ZstdDecompressor()
+        self._unread = bytearray()
+        self._has_preamble = self._has_header = False
+
+    def feed(self, block: bytes) -> Iterator[RunHeader | Entries[Any]]:
+        """Yield what the next bytes complete."""
+        unread = self._unread
+        unread += block
+        if not self._has_preamble and len(unread) >= len(_PREAMBLE):
+            if not unread.startswith(_PREAMBLE):
+                raise CodecError("it does not begin like a run")
+            del unread[: len(_PREAMBLE)]
+            self._has_preamble = True
+        while self._has_preamble and len(unread) >= _LENGTH.size:
+            (length,) = _LENGTH.unpack_from(unread)
+            if length > _MAX_FRAME:
+                raise CodecError(f"a frame has the invalid length {length}")
+            end = _LENGTH.size + length
+            if len(unread) < end:
+                return
+            plain = self._decompress(bytes(unread[_LENGTH.size : end]))
+            del unread[:end]
+            yield _decode_entries(plain) if self._has_header else _header_codec.decode(plain)
+            self._has_header = True
+
+    def finish(self) -> Iterator[RunHeader | Entries[Any]]:
+        """Check that the bytes end with a whole frame."""
+        if self._unread or not self._has_header:
+            raise CodecError("it is truncated")
+        return iter(())
+
+    def _decompress(self, frame: bytes) -> bytes:
+        try:
+            # zstandard allocates the size that a frame states, whatever `max_output_size` is.
+            if not 0 < zstandard.frame_content_size(frame) <= _MAX_FRAME:
+                raise CodecError("a frame states an invalid size")
+            return self._decompressor.decompress(frame, allow_extra_data=False)
+        except zstandard.ZstdError as error:
+            raise CodecError(str(error)) from error
+
+
+def _decode_entries(plain: bytes) -> Entries[Any]:
+    batches = decode_runs(plain)
+    for (
+        batch
+    ) in batches:  # A restore stores single entries, so their own checksums must be right too.
+        if batch.first != batch.last and (indices := batch.mismatches()):
+            raise Corruption(indices[0], "its checksum does not match its content")
+    return Entries(batches)

@@ -1,0 +1,71 @@
+"""`Listing`: what one member knows of its group's objects in the bucket. No I/O."""
+
+from collections.abc import Iterable, Set
+from typing import Final
+
+from mosaik.services.backup.bucket.coverage import Coverage, Span, by_chain
+from mosaik.services.backup.bucket.names import BackupObject, Chain
+
+
+class Listing:
+    """The objects of a group, from the view of the member that writes to ``chain``. It never changes.
+
+    Attributes:
+        corrupt: The objects that have failed their verification. Nothing relies on them.
+        own: The rest of ``chain``.
+        other_keys: This cluster's chains under other encryption keys.
+        foreign: The chains of other clusters and of other group ids. This member never deletes them.
+        other_clusters: The ids of those clusters.
+        other_groups: Those group ids, as from before a rebind.
+    """
+
+    def __init__(
+        self,
+        chain: Chain,
+        objects: Iterable[BackupObject],
+        corrupt: Set[BackupObject] = frozenset(),
+    ) -> None:
+        self.chain: Final = chain
+        self.objects: Final = frozenset(objects)
+        self.corrupt: Final = self.objects & corrupt
+        chains = by_chain(self.objects - self.corrupt)
+        self.own: Final = chains.pop(chain, Coverage())
+        self.other_keys: Final = [it for name, it in chains.items() if self.is_ours(name)]
+        self.foreign: Final = [it for name, it in chains.items() if not self.is_ours(name)]
+        self.other_groups: Final = sorted({name.group for name in chains} - {chain.group})
+        self.other_clusters: Final = sorted({name.cluster for name in chains} - {chain.cluster})
+        self.lacks_key: Final = not chain.key and any(
+            name.key and (self.is_ours(name) or not self.own.bases) for name in chains
+        )
+        """True if this member would put plain objects beside encrypted ones.
+
+        An encrypted copy of the cluster does not stop a plain chain that has begun.
+        """
+
+    @property
+    def recovery_index(self) -> int:
+        """The newest index that can be restored, or 0."""
+        return self.own.end.last if self.own.end is not None else 0
+
+    def range_to_extend(self, pruned_index: int) -> Span | None:
+        """Return the oldest restorable range that a log continues, or None if it takes a new base.
+
+        That is the newest range, unless the log can still fill a gap.
+        """
+        return next((each for each in self.own.ranges if each.last.index >= pruned_index), None)
+
+    def clean_base(self, index: int) -> BackupObject | None:
+        """Return the oldest base that replaces every object of its chain from before ``index``."""
+        last = max((each.last for each in self.own.objects if each.after < index), default=0)
+        return next(
+            (each for each in self.own.bases if each.after >= index and each.last >= last), None
+        )
+
+    def before(self, index: int) -> list[BackupObject]:
+        """Return this cluster's objects, under any key, that hold something from before ``index``."""
+        return [it for it in self.objects if self.is_ours(it.chain) and it.after < index]
+
+    def is_ours(self, chain: Chain) -> bool:
+        """Return True for a chain of this cluster and group id, under any encryption key."""
+        # A copy of the disks that was rebound has this cluster's id, and may be running.
+        return (chain.group, chain.cluster) == (self.chain.group, self.chain.cluster)

@@ -1,0 +1,125 @@
+"""The timings of a continuous backup, and the decision which upkeep is due. No I/O."""
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Set
+from typing import Final, NamedTuple, Self
+
+from mosaik.config import BackupSection
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.shipping.listing import Listing
+
+#: The bytes of log after which a base is due, unless the snapshot is larger. A restore replays that log.
+_LOG_PER_BASE: Final = 1 << 30
+
+
+class Schedule(NamedTuple):
+    """The seconds between two runs, listings, merges and bases, and for which a point stays restorable."""
+
+    interval: float
+    listing: float
+    merge: float
+    base: float
+    retention: float
+
+    @classmethod
+    def of(cls, settings: BackupSection) -> Self:
+        """Return a minute, an hour and a day for the default settings, and less for shorter ones."""
+        interval, retention = settings.interval, settings.retention
+        base = min(86_400.0, retention / 4)
+        return cls(
+            interval, min(60.0, 12 * interval), min(3600.0, 720 * interval, base), base, retention
+        )
+
+
+class LogFacts(NamedTuple):
+    """What the plan depends on besides the listing.
+
+    Attributes:
+        now_ms: The log time.
+        applied: The index of the last applied entry.
+        entry_size: The mean bytes of an entry, as far as this member has seen.
+        snapshot: This member's newest snapshot.
+        purge_index: The index of the latest purge, or 0.
+        erase_index: That of the latest purge that includes the backups, or 0.
+    """
+
+    now_ms: int
+    applied: int
+    entry_size: float = 0
+    snapshot: SnapshotRef | None = None
+    purge_index: int = 0
+    erase_index: int = 0
+
+
+class Expiry(NamedTuple):
+    """The objects to delete once ``base`` has been read back."""
+
+    base: BackupObject
+    objects: list[BackupObject]
+
+
+def is_base_due(listing: Listing, schedule: Schedule, log: LogFacts) -> bool:
+    """Return True if a chain that has a base should get one with the member's newer snapshot."""
+    if log.snapshot is None or not listing.own.bases:
+        return False
+    base, index = listing.own.bases[-1], log.snapshot.last_included.index
+    if 0 < log.purge_index <= index and listing.clean_base(log.purge_index) is None:
+        return True
+    return index > base.after and (
+        log.now_ms - base.end_ms >= 1000 * schedule.base
+        or (log.applied - base.after) * log.entry_size >= max(_LOG_PER_BASE, log.snapshot.size)
+    )
+
+
+def find_expired(listing: Listing, schedule: Schedule, log: LogFacts) -> Expiry | None:
+    """Return what precedes the newest base from before the retention, or the first after a purge.
+
+    Only a base makes older objects expire, and never their age alone. So a wrong clock can shorten the
+    restorable range, but the newest base and all that follows it stay.
+    """
+    cutoff_ms = log.now_ms - 1000 * schedule.retention
+    kept = [each for each in listing.own.bases if each.start_ms <= cutoff_ms]
+    retired: list[BackupObject] = []
+    for chain in listing.other_keys if kept else ():
+        end = chain.newest
+        if end and end.end_ms <= cutoff_ms and end.last <= listing.recovery_index:
+            retired += chain.objects
+    if log.erase_index and (clean := listing.clean_base(log.erase_index)):
+        kept.append(clean)
+        retired += [each for each in listing.before(log.erase_index) if each.chain != clean.chain]
+    if not kept:
+        return None
+    base = max(kept)
+    # An object that ends after the base has entries that must stay. A later base replaces it.
+    older = [each for each in listing.before(base.after) if each.last <= base.last]
+    older = [each for each in older if each.chain == base.chain]
+    return Expiry(base, sorted({*older, *retired})) if older or retired else None
+
+
+def find_merges(
+    listing: Listing,
+    schedule: Schedule,
+    now_ms: int,
+    unread: Set[BackupObject],
+    merged: Set[BackupObject],
+) -> list[list[BackupObject]]:
+    """Return the runs of each finished period that has several, or one that is ``unread``.
+
+    Each base divides its period, so that the runs before it can expire. A gap leaves a period with several
+    runs that are ``merged`` already.
+    """
+    period_ms = 1000 * schedule.merge
+    starts = [each.after for each in listing.own.bases]
+    periods: dict[tuple[float, int], list[BackupObject]] = defaultdict(list)
+    for run in listing.own.runs:
+        periods[run.end_ms // period_ms, bisect_right(starts, run.after)].append(run)
+    # The last run of a period is shipped up to an interval after its end.
+    current = (now_ms - 2000 * schedule.interval) // period_ms
+    return [
+        runs
+        for (period, _), runs in periods.items()
+        if period < current
+        and (not unread.isdisjoint(runs) or (len(runs) > 1 and not merged >= {*runs}))
+    ]

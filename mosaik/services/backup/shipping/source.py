@@ -1,0 +1,216 @@
+"""`LogSource`: the reads of one open log that a continuous backup needs.
+
+Each read is short, because the store's thread also does the group's writes.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+from msgspec.structs import replace
+
+from mosaik.errors import CorruptEntry, InvalidSnapshot, StorageUnavailable
+from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.primitives.run import Entries, Run
+from mosaik.replica.apply.applier import READ_BYTES
+from mosaik.replica.apply.host import MachineHost
+from mosaik.replica.log.open import OpenedLog, log_id_at
+from mosaik.replica.node import HostNode
+from mosaik.replica.port import CorePort
+from mosaik.replica.requests.owner import Requests
+from mosaik.replica.snapshots.inventory import index_of
+from mosaik.replica.snapshots.manager import SnapshotManager
+from mosaik.services.backup.bucket.bucket import RUN_SIZE, Bucket
+from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.services.backup.header import read_applied_header
+from mosaik.services.backup.shipping.schedule import LogFacts
+from mosaik.storage.backup.format import SNAPSHOT_ERRORS, BackupHeader, stream_backup, verify_run
+
+#: The entries that one call to the store looks up.
+_LOOKUPS: Final = 16
+#: The number of steps in which a hold of the entries from before a restart expires.
+_HOLD_STEPS: Final = 16
+
+
+class ShippedGroup(Protocol):
+    """The members of `RunningGroup` that a continuous backup uses."""
+
+    node: HostNode
+    port: CorePort
+    host: MachineHost
+    requests: Requests
+    snapshots: SnapshotManager
+
+    def log_time(self) -> int: ...
+
+
+class LogSource:
+    """The applied part of an open log.
+
+    Attributes:
+        base_start: The index of the snapshot that is being shipped as a base, or None. ``on_base`` is
+            called when it changes.
+    """
+
+    def __init__(self, group: ShippedGroup, opened: OpenedLog, on_base: Callable[[], None]) -> None:
+        self._on_base: Final = on_base
+        self._group: Final = group
+        self._opened: Final = opened
+        self._applier: Final = group.host.applier
+        self.base_start: int | None = None
+
+    @property
+    def cluster_id(self) -> bytes:
+        view = self._group.port.view
+        return view.cluster_id if view is not None and view.bootstrapped else b""
+
+    @property
+    def applied(self) -> int:
+        """The last index that may be shipped, or 0 if none may.
+
+        A cluster without a command may still be abandoned. Its backup would keep the next from starting.
+        """
+        port, applier = self._group.port, self._applier
+        view = port.view
+        if view is None or view.quarantined or port.fenced.value or applier.is_suspended:
+            return 0
+        has_command = applier.metadata(b"").first_command
+        return min(applier.applied, view.applicable_index) if has_command else 0
+
+    @property
+    def pruned_index(self) -> int:
+        """The index up to which the log is pruned, or is about to be."""
+        view, inventory = self._group.port.view, self._group.snapshots.inventory
+        return max(view.pruned_index if view else 0, inventory.pruning_to if inventory else 0)
+
+    @property
+    def is_purging(self) -> bool:
+        """True while this member replaces its snapshots. A base would keep it from deleting an old one."""
+        return bool(self._group.snapshots.purge_index)
+
+    def facts(self) -> LogFacts:
+        applier, inventory = self._applier, self._group.snapshots.inventory
+        count = self._group.port.activity.counters.entries_applied
+        return LogFacts(
+            now_ms=self._group.log_time(),
+            applied=self.applied,
+            entry_size=applier.applied_bytes / max(count, 1),
+            snapshot=inventory.valid[-1]
+            if inventory and inventory.valid and not self.is_purging
+            else None,
+            purge_index=applier.sessions.purge.index,
+            erase_index=applier.sessions.purge.backups_index,
+        )
+
+    async def catch_up(self) -> int:
+        """Return the applied index, once it covers everything that was committed before the call."""
+        return await self._group.requests.catch_up()
+
+    async def time_of(self, index: int) -> int | None:
+        """Return the log time of an entry, or None if the log lacks it."""
+        entry = await self._opened.call(partial(self._opened.storage.get, index))
+        return None if entry is None else entry.time_ms
+
+    async def find_conflict(self, checksums: Mapping[int, int]) -> int:
+        """Return the first of these applied indices at which the log has another checksum, or 0."""
+
+        def compare(indices: list[int]) -> int:
+            found = filter(None, (log_id_at(self._opened.storage, index) for index in indices))
+            return next((it.index for it in found if it.checksum != checksums[it.index]), 0)
+
+        indices = sorted(checksums)
+        for start in range(0, len(indices), _LOOKUPS):
+            if index := await self._opened.call(
+                partial(compare, indices[start : start + _LOOKUPS])
+            ):
+                return index
+        return 0
+
+    async def measure_held(self, limit: int) -> None:
+        """Tell the inventory the sizes of the entries from before the start, so that their hold expires."""
+        if (inventory := self._group.snapshots.inventory) is None:
+            return
+        last, applied_bytes = self.applied, self._applier.applied_bytes
+        index, total, steps = self.pruned_index, 0, [(self.pruned_index, 0)]
+        step = max(1, limit // _HOLD_STEPS)
+        while index < last:
+            entries, size = await self._read(index + 1, last, min(step, READ_BYTES))
+            index, total = entries[-1].index, total + size
+            if total - steps[-1][1] >= step:
+                steps.append((index, total))
+        for index, size in steps[1:]:
+            inventory.mark(index, applied_bytes - (total - size))
+
+    async def _read(
+        self, first: int, last: int, limit: int = READ_BYTES
+    ) -> tuple[Entries[Any], int]:
+        """Return the first few of these entries, and their bytes."""
+
+        def read() -> tuple[Entries[Any], int]:
+            if first <= self._opened.storage.last_pruned.index:
+                raise StorageUnavailable(f"entry {first} was pruned before it could be shipped")
+            entries = self._opened.storage.get_range(first, last, limit=limit)
+            if not entries:
+                raise CorruptEntry(first, "it is missing")
+            batches = cast("Entries[Any]", entries).runs
+            return Entries[Any](batches), sum(batch.size for batch in batches)
+
+        return await self._opened.call(read)
+
+    async def ship_run(self, bucket: Bucket, previous: LogId, last: int) -> BackupObject:
+        """Ship one run of the entries that continue ``previous``, at most up to the index ``last``."""
+        config, log = self._group.port.config, self._opened.storage
+        state = await self._opened.call(lambda: log.hard_state)
+        batches: list[Run] = []
+        total = 0
+        while previous.index < last and total < RUN_SIZE:
+            entries, size = await self._read(previous.index + 1, last)
+            previous = verify_run(previous, entries)
+            batches += entries.runs
+            total += size
+        header = RunHeader(
+            bytes(config.group_id), state.cluster_id, config.keys.floor, state.log_format
+        )
+        return await bucket.put_run(header, Entries[Any](batches))
+
+    async def ship_base(self, bucket: Bucket) -> BackupObject:
+        """Ship the newest snapshot that exists anyway, and the applied entries since."""
+        inventory, last = self._group.snapshots.inventory, self.applied
+        if not last:
+            raise StorageUnavailable("the state is being restored, so no base can be shipped yet")
+        with nullcontext() if inventory is None else inventory.pin_newest(last) as snapshot:
+            self.base_start = index_of(snapshot)
+            self._on_base()
+            try:
+                return await self._put_base(bucket, snapshot, last)
+            except SNAPSHOT_ERRORS as error:
+                # The error may be the bucket's. If it is the snapshot's, the node takes another.
+                if inventory is not None and snapshot is not None:
+                    is_invalid = isinstance(error, InvalidSnapshot)
+                    fault = await inventory.archive.find_fault(snapshot, thorough=is_invalid)
+                    if fault is not None:
+                        self._group.snapshots.report_invalid(snapshot, fault)
+                raise
+            finally:
+                self.base_start = None
+                self._on_base()
+
+    async def _put_base(
+        self, bucket: Bucket, snapshot: SnapshotRef | None, last: int
+    ) -> BackupObject:
+        group, opened = self._group, self._opened
+        header = await opened.call(partial(read_applied_header, opened, last, snapshot))
+        header = replace(header, key_floor=group.port.config.keys.floor)
+        is_empty = snapshot is not None and index_of(snapshot) == last
+        end_ms = snapshot.metadata.time_ms if snapshot and is_empty else await self.time_of(last)
+        if end_ms is None:
+            raise StorageUnavailable(f"entry {last} was pruned before it could be shipped")
+        frames = stream_backup(
+            BackupHeader.now(opened.describe().url, bytes(group.node.peer), hot=True),
+            [(header, opened.storage)],
+            opened.call,
+            lambda _: nullcontext(group.snapshots.require_inventory().archive),
+        )
+        return await bucket.put_base(header, end_ms, frames)

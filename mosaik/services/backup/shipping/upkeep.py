@@ -1,0 +1,99 @@
+"""`Upkeep`: further bases, merging and expiry. It deletes only what it has read a replacement of."""
+
+from typing import Final, NamedTuple
+
+from mosaik.errors import CorruptEntry
+from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup
+from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.shipping.listing import Listing
+from mosaik.services.backup.shipping.schedule import (
+    Expiry,
+    LogFacts,
+    Schedule,
+    find_expired,
+    find_merges,
+    is_base_due,
+)
+from mosaik.services.backup.shipping.source import LogSource
+
+
+class Plan(NamedTuple):
+    """The upkeep that is due, in the order in which it is done. `any` tells whether there is some."""
+
+    ships_base: bool
+    unread_bases: list[BackupObject]
+    expiry: Expiry | None
+    merges: list[list[BackupObject]]
+
+
+class Upkeep:
+    """The upkeep of one bucket. To forget its attributes in a restart costs only some reading.
+
+    Attributes:
+        unread: The objects that this member is to verify.
+        corrupt: The objects that have failed their verification.
+    """
+
+    def __init__(self, schedule: Schedule) -> None:
+        self._schedule: Final = schedule
+        self.unread: Final[set[BackupObject]] = set()
+        self.corrupt: Final[set[BackupObject]] = set()
+        self._merged: Final[set[BackupObject]] = set()
+
+    def on_shipped(self, stored: BackupObject) -> None:
+        self.unread.add(stored)
+        self.corrupt.discard(stored)  # An object of that name has been replaced.
+
+    def on_elected(self, listing: Listing, now_ms: int) -> None:
+        """Take over the verification of the objects that the previous leader may not have read back."""
+        since_ms = now_ms - 1000 * self._schedule.merge
+        self.unread.update(
+            {each for each in listing.own.objects if each.end_ms > since_ms} - self._merged
+        )
+
+    def plan(self, listing: Listing, log: LogFacts) -> Plan:
+        """Return what is due. Call it only between two calls of `run`, with a listing from since."""
+        for known in (self.unread, self.corrupt, self._merged):
+            known.intersection_update(listing.objects)
+        schedule = self._schedule
+        expiry = find_expired(listing, schedule, log)
+        # Expiry replaces objects, so merging waits for the next listing.
+        merges = (
+            [] if expiry else find_merges(listing, schedule, log.now_ms, self.unread, self._merged)
+        )
+        bases = [each for each in self.unread if each.is_base]
+        return Plan(is_base_due(listing, schedule, log), bases, expiry, merges)
+
+    async def run(self, plan: Plan, bucket: Bucket, source: LogSource) -> None:
+        if plan.ships_base:
+            self.on_shipped(base := await source.ship_base(bucket))
+            await self._verify(bucket, [base])
+        await self._verify(bucket, plan.unread_bases)
+        if plan.expiry is not None:
+            await self._verify(bucket, [plan.expiry.base])
+            await bucket.delete(plan.expiry.objects)
+        for runs in plan.merges:
+            await self._merge(bucket, runs)
+
+    async def _merge(self, bucket: Bucket, runs: list[BackupObject]) -> None:
+        try:
+            self._merged.update(await bucket.merge(runs))
+        except ForkedBackup:
+            raise
+        except CorruptEntry:
+            await self._verify(bucket, runs)  # The error does not say which one it is.
+            raise
+        self.unread.difference_update(runs)
+
+    async def _verify(self, bucket: Bucket, objects: list[BackupObject]) -> None:
+        """Read objects back, and raise the error of a corrupt one after all have been tried."""
+        failure: CorruptEntry | None = None
+        for each in objects:
+            try:
+                await bucket.verify(each)
+            except CorruptEntry as error:
+                self.corrupt.add(each)
+                failure = error
+            self.unread.discard(each)
+        if failure is not None:
+            raise failure

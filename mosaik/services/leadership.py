@@ -1,0 +1,249 @@
+"""Who should lead a group, and the transfers that bring that about.
+
+Theory of operation
+-------------------
+One ranking names a group's *preferred leader* among its connected voters:
+
+1. The best `Fit` of the code. Code that cannot read the data comes last, and before it code whose additions
+   are not in force; see `mosaik.replica.apply.versions.fitness`.
+2. The least reluctance.
+3. A hash of group id and peer id (rendezvous hashing). All nodes agree on it without a message, and a node
+   that leaves or returns changes it only for that node's share of the groups.
+
+It is only a preference. Any voter may campaign and be elected, since it may be the only one with a committed
+entry. The leader then moves the leadership by an ordinary transfer, so nothing here affects safety. A failed
+transfer holds commands for an election timeout. So the target must say, just before, that it can serve, is
+not closing, and has applied what was committed a moment earlier. Every move is to a better rank, and the
+wait before the next one doubles. So a node that keeps crashing, or losing its leadership, is soon left out.
+
+**A better fit** is urgent, because calls may be waiting. The leader hands over at once, to the best voter
+that is ready, and does not wait for its tasks.
+
+**The rest** only spreads the load: the node that starts first, or survives longest, would lead nearly all
+groups. A node with many groups regularly looks at those that it leads, and transfers a few at a time. The
+target must have been preferred for a while, over the same bond, and have no problem at all. Such a move can
+wait, so it is left out while a task runs in the group.
+
+A leader that an application or operator has chosen is *pinned* (`mosaik.consensus.raft.transfer`). It stays,
+unless it cannot read the data or a call has needed other code.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from hashlib import blake2s
+from math import inf
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from mosaik._util.pacing import Backoff
+from mosaik.consensus import TransferLeadership
+from mosaik.encoding.digest import short
+from mosaik.errors import MosaikError
+from mosaik.primitives.ids import Digest
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.wire import Fit, StatusReply
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.status.problems import DISABLING
+
+#: A node with fewer groups moves no leaders.
+MIN_GROUPS: Final = 16
+#: Seconds between two rounds over the node's groups, while a move is planned and while none is.
+_ROUND_INTERVAL: Final = 2.0
+_IDLE_INTERVAL: Final = 8.0
+#: The most transfers at one time, and the seconds between two such lots.
+_MAX_TRANSFERS: Final = 8
+_TRANSFER_PAUSE: Final = 0.1
+#: Seconds before a group's first move, and the limit to which that delay doubles.
+_MIN_DELAY: Final = 3.0
+_MAX_DELAY: Final = 300.0
+#: Seconds without a move after which the delay starts again at its minimum.
+_DELAY_RESET_AFTER: Final = 2 * _MAX_DELAY
+#: The most election timeouts between two moves to a better fit.
+_MAX_FIT_TIMEOUTS: Final = 30
+#: A member with one of these problems would hand the leadership on.
+_UNABLE: Final = DISABLING | {"diverged", "cluster_lost"}
+#: Unserved logs belong to other groups, and a node's limits do not depend on where the leaders are.
+_NO_OBSTACLES: Final = frozenset(
+    ("unserved_logs", "limit_nearly_reached", "memory_low", "disk_low")
+)
+
+#: The fit of a voter's code, and its reluctance.
+Rank = tuple[Fit, int]
+
+
+def preferred_leader(group_id: bytes, ranks: Mapping[bytes, Rank]) -> bytes:
+    """Return the peer that should lead a group, given the rank of each candidate."""
+    return min(ranks, key=lambda peer: (ranks[peer], blake2s(group_id + peer).digest()))
+
+
+@dataclass(slots=True)
+class _Plan:
+    """A group's next move: over the bond with the id ``target``, after ``delay`` seconds.
+
+    ``commit_index`` is the leader's in the latest round, and ``required_index`` in the one before.
+    """
+
+    delay: float
+    moved_at: float
+    target: Digest | None = None
+    preferred_since: float = inf
+    commit_index: int = 0
+    required_index: int = 0
+
+
+class LeaderMover:
+    """Moves the leadership of a node's ``groups`` to their preferred leaders."""
+
+    def __init__(self, groups: Callable[[], Collection[RunningGroup]]) -> None:
+        self._groups = groups
+        self._plans = WeakKeyDictionary[RunningGroup, _Plan]()
+        self._task: asyncio.Task[None] | None = None
+        #: The running moves to a better fit.
+        self._hand_overs: dict[RunningGroup, asyncio.Task[None]] = {}
+
+    def on_joined(self, running: RunningGroup) -> None:
+        running.port.on_outranked = partial(self._on_outranked, running)
+        if self._task is None and len(self._groups()) >= MIN_GROUPS:
+            self._task = asyncio.create_task(self._run(), name="mosaik leader spreading")
+
+    async def close(self) -> None:
+        tasks = [*filter(None, [self._task]), *self._hand_overs.values()]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    def _on_outranked(self, running: RunningGroup) -> None:
+        if running not in self._hand_overs and _better_fits(running):
+            task = asyncio.create_task(_hand_over(running), name="mosaik leader move")
+            self._hand_overs[running] = task
+            task.add_done_callback(lambda _: self._hand_overs.pop(running))
+
+    async def _run(self) -> None:
+        while len(self._groups()) >= MIN_GROUPS:
+            now = asyncio.get_running_loop().time()
+            due = [running for running in self._groups() if self._is_due(running, now)]
+            for start in range(0, len(due), _MAX_TRANSFERS):
+                await asyncio.gather(*map(self._move, due[start : start + _MAX_TRANSFERS]))
+                await asyncio.sleep(_TRANSFER_PAUSE)
+            has_plans = any(plan.target for plan in self._plans.values())
+            await asyncio.sleep(_ROUND_INTERVAL if has_plans else _IDLE_INTERVAL)
+        self._task = None
+
+    def _is_due(self, running: RunningGroup, now: float) -> bool:
+        """Update the plan for a group, and return True if it is time for its move."""
+        target, plan = _target(running), self._plans.get(running)
+        if target is None or running.view is None:
+            if plan is not None:
+                plan.target = None
+            return False
+        if plan is None or now > plan.moved_at + _DELAY_RESET_AFTER:
+            plan = self._plans[running] = _Plan(_MIN_DELAY, moved_at=now)
+        plan.required_index, plan.commit_index = plan.commit_index, running.view.commit_index
+        if plan.target != target.id:
+            plan.target, plan.preferred_since = target.id, now
+        return now >= plan.preferred_since + plan.delay and not running.task_drain.has_runs
+
+    async def _move(self, running: RunningGroup) -> None:
+        target = await self._ready_target(running)
+        # A task may have started meanwhile. Nothing is awaited between this check and the hold on starts.
+        if target is not None and not running.task_drain.has_runs:
+            async with running.task_drain.before_transfer():
+                await self._transfer(running, target)
+
+    async def _ready_target(self, running: RunningGroup) -> Bond | None:
+        plan, statuses = self._plans[running], running.mesh.statuses
+        await statuses.refresh()
+        target = _target(running)
+        if target is None or target.id != plan.target:
+            return None
+        return target if _is_ready(statuses.recent(target.remote), plan.required_index) else None
+
+    async def _transfer(self, running: RunningGroup, target: Bond) -> None:
+        plan = self._plans[running]
+        plan.target, plan.delay = None, min(2 * plan.delay, _MAX_DELAY)
+        plan.moved_at = asyncio.get_running_loop().time()
+        await _request_transfer(running, target.remote)
+
+
+async def _request_transfer(running: RunningGroup, peer: bytes) -> None:
+    # After a failure, a later round tries again.
+    with suppress(MosaikError, TimeoutError):
+        async with asyncio.timeout(running.leader_timeout):
+            await running.requests.change(partial(TransferLeadership, peer=peer))
+
+
+async def _hand_over(running: RunningGroup) -> None:
+    """Move the leadership to better code. Outlast the pause after a move, in case the leadership returns."""
+    statuses, timeout = running.mesh.statuses, running.settings.election_timeout
+    pauses = Backoff(timeout, _MAX_FIT_TIMEOUTS * timeout)
+    attempts = Counter[bytes]()
+    required_index = running.state.commit_index
+    while _better_fits(running):
+        commit_index = running.state.commit_index
+        await statuses.refresh()
+        ready = {
+            peer: rank
+            for peer, rank in _better_fits(running).items()
+            if _can_lead(statuses.recent(peer), required_index)
+        }
+        required_index, pause = commit_index, running.settings.heartbeat_interval
+        if ready:
+            # A target that cannot take over must not keep the others from it.
+            fewest = min(attempts[peer] for peer in ready)
+            untried = {peer: rank for peer, rank in ready.items() if attempts[peer] == fewest}
+            target = preferred_leader(running.config.group_id, untried)
+            attempts[target] += 1
+            message = f"handing over to {short(target)}, whose code fits the data better"
+            running.activity.record("handing_over", message)
+            await _request_transfer(running, target)
+            pause = pauses.next()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(running.stopping.wait(), pause)
+
+
+def _ranks(running: RunningGroup) -> dict[bytes, Rank]:
+    """Return the rank of this node and of each reachable voter."""
+    core, own = running.port.core, running.host.fitness.own
+    return {
+        peer: (bond.peer_fit if (bond := running.bonds.get(peer)) else own, reluctance)
+        for peer, reluctance in (core.reluctances() if core else {}).items()
+    }
+
+
+def _better_fits(running: RunningGroup) -> dict[bytes, Rank]:
+    """Return the voters with better code, if this node leads the group and should hand over to one."""
+    core, host = running.port.core, running.host
+    if core is None or running.closing or running.has_ended or not core.view.is_leader:
+        return {}
+    own = host.fitness.own
+    overrides_pin = own is Fit.UNREADABLE or bool(host.deferrals.reason)
+    if core.is_transferring or (core.is_pinned and not overrides_pin):
+        return {}
+    return {peer: rank for peer, rank in _ranks(running).items() if rank[0] < own}
+
+
+def _target(running: RunningGroup) -> Bond | None:
+    """Return the bond with the preferred leader, if this node leads the group and should not."""
+    core = running.port.core
+    if core is None or running.closing or not core.view.is_leader:
+        return None
+    if core.is_transferring or core.is_pinned:
+        return None
+    return running.bonds.get(preferred_leader(running.config.group_id, _ranks(running)))
+
+
+def _can_lead(status: StatusReply | None, required_index: int) -> bool:
+    if status is None or status.draining or status.is_busy or status.applied < required_index:
+        return False
+    return _UNABLE.isdisjoint(status.problems)
+
+
+def _is_ready(status: StatusReply | None, required_index: int) -> bool:
+    if status is None or not _can_lead(status, required_index):
+        return False
+    return _NO_OBSTACLES.issuperset(status.problems)

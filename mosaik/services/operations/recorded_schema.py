@@ -1,0 +1,64 @@
+"""What ``mosaik schema check`` gets from a member: the schema in force, and a check of the rows."""
+
+import asyncio
+from collections.abc import Collection
+
+import msgspec
+
+from mosaik.errors import GroupError
+from mosaik.primitives.machine_spec import MachineSpec, Schema, machine_spec_codec
+from mosaik.replica.apply.versions.fitness import run_slice
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.schema.spec import require_well_formed
+from mosaik.services.operations.timers import catch_up
+
+
+class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node would compare its code with.
+
+    Attributes:
+        machine: The name of the class on the member.
+        earlier: The commands from version 1 on, for a plain `StateMachine`, which replays them.
+        holders: The result of `Schedule.find_holders` for the requested commands.
+        stored: The attributes and marks that have rows.
+    """
+
+    machine: str
+    spec: MachineSpec
+    earlier: tuple[Schema, ...] = ()
+    holders: dict[str, str] = {}
+    stored: list[str] = []
+
+
+async def find_misfit(running: RunningGroup, declaration: bytes) -> str:
+    """Name a row that other code cannot read, or return "". ``declaration`` is its encoded spec."""
+    code = machine_spec_codec.decode(declaration)
+    require_well_formed(code)
+    await catch_up(running)
+    applier = running.host.applier
+    if (search := applier.code.search_rows(applier.machine_spec, code)) is None:
+        return ""
+    steps = search.steps()
+    while not applier.isolation.run(run_slice, steps):
+        await asyncio.sleep(0)
+        if running.has_ended:
+            raise running.terminated()
+    return search.found.text if search.found else ""
+
+
+async def read_schema(running: RunningGroup, commands: Collection[str]) -> RecordedSchema:
+    """Return the spec in force, as a strong query would, and what holds ``commands``."""
+    host = running.host
+    await catch_up(running)
+    code, spec = host.applier.code, host.applier.machine_spec
+    if spec.signature != bytes(running.machine.signature()):
+        raise GroupError(
+            "the group has not recorded the schema of its machine yet; start all its members"
+        )
+    return RecordedSchema(
+        machine=type(running.machine).__name__,
+        spec=spec,
+        earlier=tuple(code.schemas[: spec.version - 1]) if code.declaration is None else (),
+        stored=code.stored_names(),
+        holders=await host.kind.schedule().find_holders(commands) if commands else {},
+    )

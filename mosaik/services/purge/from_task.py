@@ -1,0 +1,39 @@
+"""The purge that a task calls.
+
+Theory of operation
+-------------------
+The leader hands over for its turn, but its runs go on under a lease; see `machine.tasks.lifecycle`. So the
+function is called once, and each of its calls gets a purge of its own, as any other caller's does.
+
+A task runs again only if its node stops or dies. The rows then tell whether it was waiting for a purge. The
+first call of the next run joins that purge, unless the data has changed since that run started, because the
+run may have deleted more. A call that has returned or raised is never joined.
+"""
+
+from functools import partial
+
+from mosaik.errors import PurgeIncomplete
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.port import PurgeWait
+from mosaik.services.operations.timers import catch_up
+from mosaik.services.purge.progress import (
+    PurgeReport,
+    begin_purge,
+    follow_purge,
+    report_purge,
+)
+
+
+async def purge_from_task(running: RunningGroup, wait: PurgeWait, *, backups: bool) -> PurgeReport:
+    """Begin or join a purge, and return its report. Raise `PurgeIncomplete` unless it is complete."""
+    await catch_up(running)
+    async with wait() as called_at:
+        latest = running.purger.state
+        index = latest.backups_index if backups else latest.index
+        if index <= called_at:
+            index = await begin_purge(running, backups=backups)
+        report = await follow_purge(index, partial(report_purge, running))
+    if not report.is_complete:
+        obstacles = ". ".join(report.obstacles)
+        raise PurgeIncomplete(f"the purge at index {report.index:,} is incomplete: {obstacles}")
+    return report

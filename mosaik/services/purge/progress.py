@@ -1,0 +1,291 @@
+"""Beginning a purge, and reporting how far the members have come."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from mosaik.consensus import View
+from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
+from mosaik.primitives.membership import Replica
+from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.sessions.purge_state import Begin, Forget, PurgeState
+from mosaik.replica.snapshots.store_choice import why_no_snapshots
+from mosaik.replica.state import FENCED
+from mosaik.services.backup.reports import BackupPurgeReport
+from mosaik.services.operations.timers import catch_up, list_sweeps
+from mosaik.services.purge.member import POLL, limit_texts
+from mosaik.services.purge.unfinished import prepare_unfinished_work, wait_for_sweeps
+
+#: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
+_PATIENCE: Final = 15
+#: What `forget_member` takes in place of a peer id, for the former members that are only counted.
+UNLISTED: Final = "unlisted"
+_OUT_OF_REACH: Final = (
+    "backup files, exports and stores outside the data directories",
+    "disks that were replaced, and those of former members that were written off",
+    "text logs and traces",
+    "a database server's own files, and versions in an object store",
+    "the keys and arguments of pending tasks and timers",
+    "free blocks and snapshots of the file system, and the memory of running processes",
+)
+_WAIT: Final = "check with `mosaik purge --status`"
+_AGAIN: Final = "Then purge again"
+
+
+class MemberPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
+    """One member's part of a purge.
+
+    Attributes:
+        peer: Its peer id in hex.
+        name: Its name, or an empty string.
+        state: ``"done"``, ``"working"``, ``"waiting"`` for its turn, ``"unavailable"``, ``"removed"``,
+            ``"failed"``, or ``"incomplete"`` if it has ``leftovers``.
+        is_former: True if it is no member any more. The next purge waits for it even if it is done.
+        error: Why it has failed, or an empty string.
+        leftovers: Its files that may still hold deleted values, in words and each with its remedy.
+        remains: What it uses that no purge can reach or check, in words.
+    """
+
+    peer: str
+    name: str
+    state: str
+    is_former: bool = False
+    error: str = ""
+    leftovers: tuple[str, ...] = ()
+    remains: tuple[str, ...] = ()
+
+
+class PurgeReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The progress of a group's latest purge. It has succeeded only if ``is_complete``.
+
+    Attributes:
+        index: The log index at which it began, or 0 if the group has never been purged.
+        is_complete: True if no member or former member has a file with a value that was deleted before.
+        obstacles: Every reason why it is not complete, in words and each with its remedy.
+        members: The current members, and the former ones that may have files.
+        outstanding: The peer ids of those that are not done, in hex.
+        unlisted: The number of further former members, for which the list had no room.
+        remains: What no purge can reach, in words.
+        has_quorum: False if too few voters are available for the purge to go on.
+        pauses_commands: True if some voter is needed for a majority, so that commands wait for its rewrite.
+        backup: The progress in the continuous backup, or None if the member that reports has none. Objects
+            that only wait for the end of their retention are no obstacle.
+    """
+
+    index: int
+    is_complete: bool
+    obstacles: tuple[str, ...]
+    members: tuple[MemberPurgeReport, ...]
+    outstanding: tuple[str, ...]
+    unlisted: int
+    remains: tuple[str, ...]
+    has_quorum: bool
+    pauses_commands: bool
+    backup: BackupPurgeReport | None = None
+
+
+def _require_snapshots(running: RunningGroup) -> None:
+    lacks_store = running.view is not None and running.snapshots.inventory is None
+    if lacks_store or not running.machine.supports_snapshots:
+        raise ConfigError(
+            f"a purge replaces the log with snapshots, but {why_no_snapshots(running.machine)}"
+        )
+
+
+async def begin_purge(running: RunningGroup, *, backups: bool = False, waits: bool = True) -> int:
+    """Log the beginning of a purge, and return its index. It first `waits` for running sweeps."""
+
+    async def current_sweeps() -> list[SweepReport]:
+        await catch_up(running)
+        return list_sweeps(running)
+
+    _require_snapshots(running)
+    if backups and running.shipper is None:
+        raise ConfigError(
+            "the purge has not begun: this member has no [backup] url whose objects it could delete; "
+            "purge without that option"
+        )
+    try:
+        if waits:
+            await wait_for_sweeps(current_sweeps)
+        await catch_up(running)
+    except QueryOffline as error:
+        raise Offline(f"the purge has not begun: {error}") from error
+    step = Begin(limit_texts(await prepare_unfinished_work(running)), bool(backups))
+    return int(await running.requests.log_purge_step(step))
+
+
+async def report_purge(running: RunningGroup) -> PurgeReport:
+    """Report the purge as far as this member has applied it. That needs no quorum."""
+    _require_snapshots(running)
+    await running.mesh.statuses.refresh()
+    if running.has_ended:
+        raise running.terminated()
+    if running.state.fenced.value:
+        raise Offline(FENCED)
+    purger, view = running.purger, running.view or running.state.last_view
+    if view is None or not view.configuration.members:
+        raise Offline("this node has not joined the group yet; try again shortly")
+    configuration = view.configuration
+    state = purger.state
+    # A removal is in the configuration when it is appended, but in the state only once it is applied.
+    applied = [
+        each.replica
+        for _, config in running.host.applier.metadata(b"").configs[-1:]
+        for each in config.members
+        if not each.volatile
+    ]
+    former = [each for each in (*state.former, *applied) if not configuration.of_peer(each.peer)]
+    members = (
+        *(_report_member(running, each.replica, is_former=False) for each in configuration.members),
+        *(_report_member(running, each, is_former=True) for each in former),
+    )
+    backup = None
+    if (shipper := running.shipper) is not None and state.index:
+        backup = await shipper.report_purge(_backup_problems(running, view))
+    obstacles = tuple(_find_obstacles(state, members, backup))
+    return PurgeReport(
+        index=state.index,
+        is_complete=not obstacles,
+        obstacles=obstacles,
+        members=members,
+        outstanding=tuple(each.peer for each in members if each.state != "done"),
+        unlisted=state.unlisted,
+        remains=_OUT_OF_REACH,
+        has_quorum=purger.has_majority(configuration),
+        pauses_commands=not all(
+            purger.has_majority(configuration, each.peer) for each in configuration.voters
+        ),
+        backup=backup,
+    )
+
+
+def _backup_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
+    """Return the codes of this member's and the leader's problems. Either can hide the progress."""
+    own = running.shipper.problems() if running.shipper is not None else {}
+    reply = running.mesh.statuses.recent(view.leader.peer) if view.leader is not None else None
+    return (*own, *(reply.problems if reply is not None else ()))
+
+
+def _report_member(
+    running: RunningGroup, replica: Replica, *, is_former: bool
+) -> MemberPurgeReport:
+    peer, purge = replica.peer, running.purger.state
+    is_own = peer == running.node.peer
+    entry = running.node.entry().entry if is_own else running.mesh.statuses.entry(peer)
+    outcome = None if purge.holder == replica else purge.outcome_of(replica)
+    if outcome is not None and outcome.is_clean:
+        state = "done"
+    elif is_former:
+        state = "removed"
+    elif outcome is not None:
+        state = "failed" if outcome.error else "incomplete"
+    elif not running.purger.is_present(peer):
+        state = "unavailable"
+    else:
+        state = "working" if purge.holder == replica else "waiting"
+    return MemberPurgeReport(
+        peer=peer.hex(),
+        name=entry.name if entry else "",
+        state=state,
+        is_former=is_former,
+        error=outcome.error if outcome else "",
+        leftovers=outcome.leftovers if outcome else (),
+        remains=outcome.remains if outcome else (),
+    )
+
+
+def _find_obstacles(
+    state: PurgeState, members: Iterable[MemberPurgeReport], backup: BackupPurgeReport | None
+) -> Iterator[str]:
+    if not state.index:
+        yield "this group has never been purged; run `mosaik purge`"
+        return
+    for member in members:
+        yield from _obstacles_of_member(member)
+    if state.unlisted:
+        yield (
+            f"{state.unlisted:,} earlier former members are not listed, and may have their files; delete "
+            f"the files of all nodes that are no members, and run `mosaik member forget {UNLISTED}`"
+        )
+    yield from state.unfinished
+    if backup is not None:
+        yield from _obstacles_of_backup(backup)
+
+
+def _obstacles_of_member(member: MemberPurgeReport) -> Iterator[str]:
+    peer = member.peer[:10]
+    if member.state == "removed":
+        yield (
+            f"{peer} is a former member that may have its files; delete them and run `mosaik member "
+            f"forget {peer}`, or start it, unless it is from before a restore or a recovery"
+        )
+    elif member.state == "unavailable":
+        yield f"{peer} is unavailable; start it, or remove the problem that `mosaik status` shows"
+    elif member.state == "failed":
+        yield f"{peer} failed with {member.error}; remove the cause. {_AGAIN}"
+    elif member.state == "incomplete":
+        yield from (f"on {peer}: {each}. {_AGAIN}" for each in member.leftovers)
+    elif member.state != "done":
+        yield f"{peer} has not finished its turn, which needs a quorum; wait, and {_WAIT}"
+
+
+def _obstacles_of_backup(backup: BackupPurgeReport) -> Iterator[str]:
+    name = f"the backup in {backup.url}"
+    if backup.state == "failed":
+        yield (
+            f"{name} may STILL hold erased values ({backup.error}); remove the problem that "
+            f"`mosaik status` shows, and {_WAIT}"
+        )
+    elif backup.state == "working":
+        yield f"{name} may STILL hold erased values; wait, and {_WAIT}"
+    for prefix in backup.other_chains:
+        yield (
+            f"{name} has objects of another cluster or id of this group, which never expire; delete "
+            f"those whose names begin with {prefix}, unless that cluster still runs and needs its own URL"
+        )
+
+
+async def forget_member(running: RunningGroup, peer: bytes | None) -> None:
+    """Write off a former member, or for None those that are only counted. A repeat changes nothing."""
+    await catch_up(running)
+    state = running.purger.state
+    replicas = tuple(each for each in state.former if each.peer == peer)
+    step = Forget(replicas, state.unlisted if peer is None else 0)
+    if step != Forget():
+        await running.requests.log_purge_step(step)
+
+
+async def follow_purge(index: int, ask: Callable[[], Awaitable[PurgeReport]]) -> PurgeReport:
+    """Ask for reports until no member can do more for the purge at ``index``, and return the last one."""
+    idle = 0
+    while True:
+        report = await ask()
+        states = {each.state for each in report.members}
+        if (
+            report.backup is not None
+            and report.backup.state == "working"
+            and states & {"done", "incomplete"}
+        ):
+            states.add("working")
+        is_current = report.index >= index
+        if is_current and states <= {"done", "failed", "incomplete"}:
+            return report
+        if report.has_quorum and (not is_current or states & {"working", "waiting"}):
+            idle = 0
+        elif (idle := idle + 1) > _PATIENCE:
+            if is_current:
+                return report
+            raise unconfirmed_purge("the group has lost its quorum")
+        await asyncio.sleep(2 * POLL)
+
+
+def unconfirmed_purge(reason: object) -> OutcomeUnknown:
+    """Return the error for a purge that has begun, and whose progress is unknown."""
+    return OutcomeUnknown(
+        f"the purge has begun, but cannot be followed: {reason}. The members go on by themselves; "
+        "check `mosaik purge --status`"
+    )

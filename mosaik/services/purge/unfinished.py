@@ -1,0 +1,69 @@
+"""Before a purge begins, let running sweeps end, erase what other work can spare, and name the rest."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.operations.timers import list_sweeps
+
+#: Seconds between two looks at the sweeps, and for which a purge waits although none of them advances.
+_POLL: Final = 0.2
+_PATIENCE: Final = 10.0
+_REMEDIES: Final = {
+    "index": "correct the rows that `mosaik status` names, or deploy code without that index",
+    "deletion": "remove the cause that `mosaik status` shows",
+    "backfill": "remove the cause that `mosaik status` shows, or run `mosaik timer cancel`",
+}
+
+
+def is_awaited(sweep: SweepReport) -> bool:
+    """Return True if a purge waits for this sweep before it begins."""
+    return sweep.kind != "check" and not sweep.fault
+
+
+async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -> None:
+    """Wait for the sweeps that are running now, for as long as they advance. They may be deleting rows.
+
+    Reports have no keys, so a sweep is followed by its name and its progress. One that starts later is behind
+    that, and is not waited for.
+    """
+    clock = asyncio.get_running_loop().time
+    sweeps = await ask()
+    followed = {(each.kind, each.name): 0 for each in sweeps if is_awaited(each)}
+    deadline = clock() + _PATIENCE
+    while (progress := _progress_of(sweeps, followed)) and clock() < deadline:
+        if progress != followed:
+            followed, deadline = progress, clock() + _PATIENCE
+        await asyncio.sleep(_POLL)
+        sweeps = await ask()
+
+
+def _progress_of(
+    sweeps: Sequence[SweepReport], followed: dict[tuple[str, str], int]
+) -> dict[tuple[str, str], int]:
+    """Return by kind and name the rows that the slowest of the followed sweeps has visited."""
+    progress: dict[tuple[str, str], int] = {}
+    for sweep in sweeps:
+        name = sweep.kind, sweep.name
+        if is_awaited(sweep) and name in followed and sweep.done >= followed[name]:
+            progress[name] = min(sweep.done, progress.get(name, sweep.done))
+    return progress
+
+
+async def prepare_unfinished_work(running: RunningGroup) -> list[str]:
+    """Return a text with a remedy for all work that fails the purge. The member must have caught up."""
+    # The check of the rows writes nothing.
+    texts = [_describe(each) for each in list_sweeps(running) if each.kind != "check"]
+    work = await running.host.kind.unfinished_work()
+    for command in work.commands:
+        await running.requests.execute_in_session(command, None, None)
+    return [f"{each}. Then purge again" for each in (*texts, *work.failures)]
+
+
+def _describe(sweep: SweepReport) -> str:
+    """Leave the fault out, because it may quote the key that is being erased."""
+    if sweep.fault:
+        return f"{describe_sweep(sweep)} is stopped; {_REMEDIES[sweep.kind]}, and let it end"
+    return f"{describe_sweep(sweep)} has not ended; wait until `mosaik status` no longer lists it"

@@ -1,0 +1,323 @@
+"""Building a `GroupReport` from a running group and from what its peers have said."""
+
+import time
+from collections import Counter
+from collections.abc import Mapping
+from itertools import islice
+from math import inf
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik._system import clocks
+from mosaik._version import __version__
+from mosaik.consensus import View
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import Configuration
+from mosaik.primitives.peer import PeerEntry
+from mosaik.replica.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
+from mosaik.replica.identity.config import SETTINGS
+from mosaik.replica.identity.key import GroupKey
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.telemetry.expiries import ExpiryReport
+from mosaik.services.operations.tasks import task_health
+from mosaik.services.operations.timers import list_sweeps
+from mosaik.services.status.limits import group_limits
+from mosaik.services.status.pending import WITHHELD, describe_pending
+from mosaik.services.status.problems import find_problems, is_disabled, own_problems, problem
+from mosaik.services.status.reports import (
+    AttributeSize,
+    GroupReport,
+    LogReport,
+    MemberReport,
+    SnapshotReport,
+    TransferReport,
+)
+from mosaik.state_machine.protocol.state_machine import StateSize, internals_of
+
+#: The view of a node that has not opened its store yet.
+_NO_VIEW: Final = View(
+    term=0,
+    leader=None,
+    is_leader=False,
+    commit_index=0,
+    applicable_index=0,
+    last_index=0,
+    cluster_id=b"",
+    bootstrapped=False,
+    online=False,
+    configuration=Configuration(),
+    role="follower",
+)
+
+
+async def inspect_group(running: RunningGroup) -> GroupReport:
+    """Ask the connected members for their status, wait briefly for the replies, and build the report."""
+    await running.mesh.statuses.refresh()
+    return build_report(running)
+
+
+def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupReport:
+    """Build the report of a group from memory. It uses the members' replies only if they are recent.
+
+    One that `is_public` is for readers without a key, and so quotes the key of no row.
+    """
+    applier, view, machine = running.host.applier, _current_view(running), running.machine
+    members = _member_reports(running, view)
+    inventory = running.snapshots.inventory
+    snapshot_url = inventory.archive.store.url if inventory is not None else ""
+    size = StateSize() if applier.is_suspended else internals_of(machine).measure()
+    pending_changes, pending_reason = describe_pending(running, view, is_public=is_public)
+    sweeps = list_sweeps(running)[:100]
+    if is_public:
+        sweeps = [replace(each, fault=WITHHELD) if each.fault else each for each in sweeps]
+    tasks = task_health(running)
+    paging = None if applier.is_suspended else running.host.kind.paging
+    keys, files = running.host.key_usage(), running.page_files
+    report = GroupReport(
+        group=running.config.group_id.hex(),
+        peer=running.node.peer.hex(),
+        machine=type(machine).__name__,
+        time=time.time(),
+        components=running.config.components,
+        settings={name: getattr(running.settings, name) for name in SETTINGS},
+        cluster_id=view.cluster_id.hex(),
+        bootstrapped=view.bootstrapped,
+        online=running.state.online.value,
+        has_quorum=_has_quorum(running, view),
+        ended=running.has_ended,
+        cluster_lost=view.lost,
+        quarantined=view.quarantined,
+        role=view.role,
+        leader=view.leader.peer.hex() if view.leader else None,
+        term=view.term,
+        commit_index=running.state.commit_index,
+        applied=applier.applied,
+        last_index=view.last_index,
+        machine_version=applier.version,
+        pending_changes=pending_changes,
+        pending_reason=pending_reason,
+        kind=("durable" if view.configuration.durable else "volatile") if members else None,
+        members=members,
+        bonds=tuple(bond.remote.hex() for bond in running.bonds),
+        refused=dict(running.bonds.refused),
+        log=_log_report(running),
+        snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
+        bytes_since_snapshot=running.snapshots.bytes_since_snapshot,
+        restoring=applier.is_suspended and not running.state.fenced.value,
+        transfers=_transfer_reports(running),
+        diverged={
+            peer.hex(): index
+            for peer, index in running.snapshots.digests.diverged.items()
+            if (member := view.configuration.of_peer(peer)) and member.joined <= index
+        },
+        pending=running.requests.commands_pending,
+        clients=len(running.state.clients),
+        client_names=_count_clients(running, before=inf),
+        keys=tuple(key.fingerprint.hex() for key in running.config.keys.accepted),
+        old_key_clients=_count_clients(running, before=running.config.keys.accepted[0].generation),
+        watchers=running.host.watchers.waiting,
+        leases=size.leases,
+        state_bytes=size.state_bytes,
+        quota_bytes=size.quota_bytes,
+        attributes=tuple(AttributeSize(*each) for each in size.attributes),
+        row_memory_bytes=paging.memory_bytes() if paging else None,
+        page_file_bytes=files.file.size if files and files.is_used else None,
+        idempotency_keys=keys.keys,
+        idempotency_result_bytes=keys.result_bytes,
+        idempotency_result_budget_bytes=keys.result_budget,
+        idempotency_results_dropped=keys.has_dropped_results,
+        tasks=None if tasks is None else tasks.counts,
+        sweeps=tuple(sweeps),
+        limits=(*group_limits(running, size, tasks), *running.state.node_limits.reports()),
+        expiries=_expiries(running, view),
+        backup=running.shipper.report() if running.shipper else None,
+        events=tuple(running.activity.events),
+        activity=running.activity.report(),
+        calls=running.port.call_health.reports(),
+    )
+    problems = find_problems(running, view, report, tasks)
+    if is_public:
+        unnamed = problem("schema_failed", cause=f"the upgrade has failed: {WITHHELD}")
+        problems = tuple(unnamed if each.code == unnamed.code else each for each in problems)
+    return replace(report, problems=problems)
+
+
+def _expiries(running: RunningGroup, view: View) -> tuple[ExpiryReport, ...]:
+    watched, now = running.state.expiries, time.time()
+    found = sorted(watched.credentials(now), key=lambda each: each.expires_at)[:100]
+    found += watched.certificates().expiries
+    found += watched.tickets(view.configuration)
+    return tuple(sorted(found, key=lambda each: each.expires_at))
+
+
+def _count_clients(running: RunningGroup, before: float) -> dict[str, int]:
+    """Count the clients whose key is of an earlier generation, by their most frequent names."""
+    names = (name for name, generation in running.state.clients.values() if generation < before)
+    return dict(Counter(names).most_common(100))
+
+
+def describe_to_peer(running: RunningGroup) -> StatusReply:
+    """Return this node's reply to a peer's request for its status."""
+    # The leader may hand over after this reply, so it must know the fit at the index that the reply gives.
+    running.host.fitness.announce()
+    view = _current_view(running)
+    matches = list(running.match_indices().items())
+    return StatusReply(
+        release=__version__,
+        term=view.term,
+        commit_index=running.state.commit_index,
+        applied=running.host.applier.applied,
+        has_quorum=_has_quorum(running, view),
+        problems=tuple(each.code for each in islice(own_problems(running, view), 16)),
+        match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
+        draining=running.state.draining.value,
+        old_key_uses=old_key_uses(running),
+        is_busy=running.host.applier.is_rebuilding or running.purger.is_in_turn,
+        calls=running.port.call_health.reports(),
+        fitting_quota=running.state.fitting_quota,
+    )
+
+
+def old_key_uses(running: RunningGroup) -> tuple[str, ...]:
+    """Name what must leave the old key on this node before the group does, as a `StatusReply` can."""
+    new = running.config.keys.accepted[0]
+    names = (each.name for each in running.node.key_uses.before(new) if each.must_precede(new))
+    return tuple(name.encode("unicode_escape")[:64].decode() for name in islice(names, 16))
+
+
+def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
+    """Return the report of a snapshot in the store at ``url``."""
+    term, index, _ = snapshot.last_included
+    return SnapshotReport(index=index, term=term, size=snapshot.size, name=snapshot.name, url=url)
+
+
+def _current_view(running: RunningGroup) -> View:
+    """Return the core's view. While the store is closed, return the last one, without a leader."""
+    if running.view is not None:
+        return running.view
+    last = running.state.last_view or _NO_VIEW
+    return replace(last, leader=None, is_leader=False, online=False, role="follower")
+
+
+def _leader_reply(running: RunningGroup, view: View) -> StatusReply | None:
+    reply = running.mesh.statuses.recent(view.leader.peer) if view.leader else None
+    return reply if reply is not None and reply.term == view.term else None
+
+
+def is_connected(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if a peer is this node, or is bonded with it and not silent."""
+    if peer == running.node.peer:
+        return True
+    return running.bonds.contains_peer(peer) and not running.mesh.statuses.is_silent(peer)
+
+
+def is_available(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if a peer is connected and can write, so that it counts towards a quorum."""
+    view = running.view
+    return view is not None and is_connected(running, peer) and not is_disabled(running, view, peer)
+
+
+def proven_key(running: RunningGroup, peer: bytes) -> GroupKey | None:
+    """Return the newest key that this node shares with a bonded peer, or with itself."""
+    if peer == running.node.peer:
+        return running.config.keys.accepted[0]
+    bond = running.bonds.get(peer)
+    return None if bond is None else running.mesh.keys.proven(bond)
+
+
+def _has_quorum(running: RunningGroup, view: View) -> bool:
+    if view.leader is None or not view.bootstrapped or view.lost:
+        return False
+    voters = view.configuration.voters
+    able = [voter.peer for voter in voters if not is_disabled(running, view, voter.peer)]
+    if view.is_leader:
+        return sum(is_connected(running, peer) for peer in able) > len(voters) // 2
+    if voters and len(able) <= len(voters) // 2:
+        return False
+    reply = _leader_reply(running, view)
+    return is_connected(running, view.leader.peer) and (reply is None or reply.has_quorum)
+
+
+def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ...]:
+    statuses, applier = running.mesh.statuses, running.host.applier
+    matches: Mapping[bytes, int] = running.match_indices()
+    commit_index = running.state.commit_index
+    if (from_leader := _leader_reply(running, view)) is not None:
+        matches, commit_index = dict(from_leader.match_indices), from_leader.commit_index
+    core = running.port.core
+    leases = core.read_leases(clocks.lease_time()) if core is not None else {}
+    zones = core.known_zones() if core is not None else {}
+    reports: list[MemberReport] = []
+    for member in view.configuration.members:
+        peer = member.replica.peer
+        is_self = peer == running.node.peer
+        bond, reply = running.bonds.get(peer), statuses.recent(peer)
+        match_index, entry = matches.get(peer), _entry(running, peer)
+        reports.append(
+            MemberReport(
+                peer=peer.hex(),
+                store=member.replica.store.hex(),
+                incarnation=member.replica.incarnation,
+                role=member.role.name.lower(),
+                volatile=member.volatile,
+                bonded=is_connected(running, peer),
+                is_leader=member.replica == view.leader,
+                machine_version=(
+                    applier.code.version if is_self else bond.machine.version if bond else None
+                ),
+                name=entry.name if entry else "",
+                zone=zones.get(peer, ""),
+                addresses=entry.addresses if entry else (),
+                version=__version__ if is_self else statuses.release(peer),
+                match_index=match_index,
+                read_lease=leases.get(peer),
+                lag=None if match_index is None else max(0, commit_index - match_index),
+                applied=applier.applied if is_self else reply.applied if reply else None,
+                key=key.fingerprint.hex() if (key := proven_key(running, peer)) else None,
+            )
+        )
+    return tuple(reports)
+
+
+def _entry(running: RunningGroup, peer: bytes) -> PeerEntry | None:
+    node = running.node
+    if peer == node.peer:
+        return node.entry().entry
+    known = node.entry_of(PeerId.from_bytes(peer))
+    return running.mesh.statuses.entry(peer) or (known.entry if known is not None else None)
+
+
+def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:
+    transfers = running.transfers
+    download = transfers.download
+    return tuple(
+        TransferReport(
+            direction="download" if each is download else "upload",
+            peer=each.peer.hex(),
+            index=each.snapshot.last_included.index,
+            size=each.snapshot.size,
+            transferred=each.offset,
+        )
+        for each in (download, *transfers.uploader.uploads.values())
+        if each is not None
+    )
+
+
+def _log_report(running: RunningGroup) -> LogReport | None:
+    opened, view = running.opened, running.view
+    if opened is None or view is None:
+        return None
+    described = opened.describe()
+    return LogReport(
+        url=described.url,
+        engine=described.engine,
+        capabilities=tuple(sorted(described.capabilities)),
+        settings=described.settings,
+        pruned_index=view.pruned_index,
+        last_index=view.last_index,
+        suspect=(view.last_index + 1, view.suspect_index) if view.suspect_index else None,
+        unserved=tuple(each.group.hex() for each in running.guard.unserved_logs()[:100]),
+        shared_with=tuple(peer.hex() for peer in running.state.server_peers),
+    )

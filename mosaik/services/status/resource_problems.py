@@ -1,0 +1,51 @@
+"""The problems of a node whose memory or disk is running out."""
+
+from typing import Final
+
+from mosaik.replica.telemetry.resource_reports import ResourceKind, ResourceReport
+
+#: Their part of the catalog. None holds up a restart, which may be what brings more memory.
+RESOURCE_PROBLEMS: Final = {
+    "memory_low": (
+        "warning",
+        "{shortage}.",
+        "Give the node more memory before the system kills it, or delete data. {advice}",
+    ),
+    "disk_low": ("warning", "{shortage}.", "{advice} A node with a full disk accepts no writes."),
+    "member_resources_low": (
+        "warning",
+        "The member {member} reports: {problems}.",
+        "Its own status says what is left. The other members hold the same data, so check them too.",
+    ),
+}
+
+#: The problem of each kind of resource, and the specific part of its remedy.
+SHORTAGES: Final[dict[ResourceKind, tuple[str, str]]] = {
+    "memory": ("memory_low", 'See "Memory is low" in the runbook.'),
+    "disk": ("disk_low", "Enlarge the volume, or delete what else fills it."),
+    "inodes": ("disk_low", "Enlarge the volume, or delete the files of other programs on it."),
+    "map": ("disk_low", "Raise max_map_size in the store's URL, and restart the node."),
+}
+#: Takes the place of the advice for memory if a `Machine` has all its rows there.
+MOVE_ROWS: Final = (
+    'This group\'s rows take about {:,} MiB; to keep them on disk, set rows = "file" under [storage] '
+    "and restart the node."
+)
+
+_SUBJECTS: Final[dict[ResourceKind, str]] = {
+    "memory": "Memory is low: the {}",
+    "disk": "Disk space is low: the volume of {}",
+    "inodes": "Inodes are running out: the volume of {}",
+    "map": "The LMDB map is nearly full: {}",
+}
+
+
+def describe_shortage(resource: ResourceReport) -> str:
+    """Say what is left of a resource, in a sentence without its full stop."""
+    subject = _SUBJECTS[resource.kind].format(resource.name)
+    if resource.kind == "inodes":
+        return f"{subject} has {resource.available:,} of {resource.size:,} left"
+    text = f"{subject} has {resource.available >> 20:,} of {resource.size >> 20:,} MiB left"
+    if room := resource.snapshot_room >> 20:
+        return f"{text}, and a snapshot may need {room:,} MiB"
+    return text

@@ -1,0 +1,217 @@
+"""`ResourceWatch`, which measures the memory and the disks of a node, whatever its groups run.
+
+Theory of operation
+-------------------
+The watch asks the system, not the state machines. So it also sees the application, the workers that share a
+container with the node, and other users of a volume. It measures on threads, and the status reads the last
+result. Memory and disks are measured separately, because a volume can hang.
+
+A snapshot needs room. On disk it is written before an old one is deleted. In memory, it keeps the old
+version of whatever changes meanwhile, which can be the whole state. So a resource is low once less than a
+margin would be left during the next snapshots of all groups.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik._system.disk_space import measure_volume
+from mosaik._system.memory import memory_limits
+from mosaik._util.loops import start_in_thread
+from mosaik._util.threads import LastingExecutor
+from mosaik.errors import StorageError
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.log.open import OpenedLog
+from mosaik.replica.telemetry.resource_reports import ResourceReport
+from mosaik.services.status.resource_problems import describe_shortage
+from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.storage.url import StorageURL
+
+log = logging.getLogger("mosaik.groups")
+
+#: The margin is this share of a resource, but at most `MAX_MARGIN` bytes or `MAX_INODE_MARGIN` inodes.
+MARGIN_SHARE: Final = 0.2
+MAX_MARGIN: Final = 5 << 30
+MAX_INODE_MARGIN: Final = 10_000
+#: A low resource stays so until this many margins are left, so that the warning does not flap.
+_RECOVERY: Final = 1.25
+#: Seconds between two measurements. With many groups, the second value bounds the node's total effort.
+_MEMORY_INTERVAL: Final = 2.0
+_DISK_INTERVAL: Final = 5.0
+_INTERVAL_PER_GROUP: Final = 0.01
+_GROUPS_PER_TURN: Final = 32
+
+
+@dataclass(slots=True)
+class _Needs:
+    """What the groups of a node use, and the bytes that their next snapshots need."""
+
+    memory: int = 0
+    directories: Counter[Path] = field(default_factory=Counter[Path])
+    #: An open log of each store that has a size limit of its own, by the store's URL.
+    bounded_stores: dict[str, OpenedLog] = field(default_factory=dict[str, OpenedLog])
+
+    def add(self, running: RunningGroup, growth: int) -> None:
+        """Count a group whose state may have grown by some bytes since its last snapshot."""
+        opened, inventory = running.opened, running.snapshots.inventory
+        written = [running.node.data_dir]
+        if opened is not None:
+            written.append(opened.store.directory)
+            if opened.store.bounded is not None:
+                self.bounded_stores[opened.store.url] = opened
+        if running.shipper is not None:
+            written.append(_local_directory(running.shipper.url))
+        self.directories.update(dict.fromkeys(filter(None, written), 0))
+        if inventory is None or not running.machine.supports_snapshots:
+            return
+        last = running.view.snapshot if running.view is not None else None
+        stored = growth + (last.size if last is not None else 0)
+        self.memory += _state_memory(running, default=running.snapshots.last_size + growth)
+        if not inventory.archive.store.durable:
+            self.memory += stored
+        elif directory := _local_directory(inventory.archive.store.url):
+            self.directories[directory] += stored
+
+
+def _growth(running: RunningGroup) -> int:
+    """Return the most that a state has grown since its last snapshot, as a rule: the commands since.
+
+    Without regular snapshots, those add up for ever and say nothing about the state.
+    """
+    return running.snapshots.bytes_since_snapshot if running.snapshots.policy.enabled else 0
+
+
+def _state_memory(running: RunningGroup, default: int) -> int:
+    """Estimate the memory of a group's state. Only some machines measure it."""
+    if running.host.applier.is_suspended:  # A thread may be replacing the state.
+        return 0
+    if (paging := running.host.kind.paging) is not None:
+        return paging.memory_bytes()
+    size = internals_of(running.machine).measure().state_bytes
+    return default if size is None else size
+
+
+def _local_directory(url: str) -> Path | None:
+    return StorageURL.parse(url).file_path() if url.startswith("file:///") else None
+
+
+def _read_memory(snapshot_room: int) -> list[ResourceReport]:
+    """Return the limit of which the least is left, if the system tells."""
+    found = [
+        ResourceReport(
+            kind="memory",
+            name=name,
+            size=size,
+            available=max(0, size - used),
+            snapshot_room=snapshot_room,
+        )
+        for name, size, used in memory_limits()
+        if used is not None
+    ]
+    return sorted(found, key=lambda each: each.available - _margin(each))[:1]
+
+
+def _read_volumes(directories: Counter[Path]) -> Iterator[ResourceReport]:
+    """Yield the space and the inodes of each volume that holds one of the directories."""
+    disks: dict[int, ResourceReport] = {}
+    for directory, room in directories.items():
+        try:
+            volume = measure_volume(directory)
+        except OSError:
+            continue  # Writes to it fail too, and have problems of their own.
+        disk = disks.get(volume.device)
+        if disk is None:
+            name = str(directory)
+            disk = ResourceReport(
+                kind="disk", name=name, size=volume.size, available=volume.available
+            )
+            yield ResourceReport(
+                kind="inodes", name=name, size=volume.inodes, available=volume.available_inodes
+            )
+        disks[volume.device] = replace(disk, snapshot_room=disk.snapshot_room + room)
+    yield from disks.values()
+
+
+def _margin(resource: ResourceReport) -> float:
+    most = MAX_INODE_MARGIN if resource.kind == "inodes" else MAX_MARGIN
+    return min(MARGIN_SHARE * resource.size, most)
+
+
+def judge(found: list[ResourceReport], earlier: list[ResourceReport]) -> list[ResourceReport]:
+    """Mark the resources that are low, and log each that was not. Leave out those without a size."""
+    were_low = {(each.kind, each.name) for each in earlier if each.is_low}
+    judged: list[ResourceReport] = []
+    for each in found:
+        was_low = (each.kind, each.name) in were_low
+        margin = _margin(each) * (_RECOVERY if was_low else 1)
+        is_low = each.available - each.snapshot_room < margin
+        if each.size:
+            judged.append(replace(each, is_low=is_low))
+            if is_low and not was_low:
+                log.warning("%s", describe_shortage(each), extra={"event": "resource_low"})
+    return judged
+
+
+class ResourceWatch:
+    """The latest measurements for the node that runs ``groups``. There are none until `start`."""
+
+    def __init__(self, groups: Collection[RunningGroup]) -> None:
+        self._groups: Final = groups
+        self._memory: Final[list[ResourceReport]] = []
+        self._disks: Final[list[ResourceReport]] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        # The exit of the process must not wait for a volume that hangs.
+        self._threads: Final = LastingExecutor(2, "mosaik-resources", exit_wait=0)
+
+    def reports(self) -> tuple[ResourceReport, ...]:
+        return (*self._memory, *self._disks)
+
+    def start(self) -> None:
+        watches = [
+            self._repeat(self._measure_memory, self._memory, _MEMORY_INTERVAL),
+            self._repeat(self._measure_disks, self._disks, _DISK_INTERVAL),
+        ]
+        self._tasks = [asyncio.create_task(each, name="mosaik resources") for each in watches]
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _repeat(
+        self,
+        measure: Callable[[_Needs], Awaitable[list[ResourceReport]]],
+        latest: list[ResourceReport],
+        interval: float,
+    ) -> None:
+        while True:
+            needs, groups = _Needs(), list(self._groups)
+            # Most commands overwrite. So the growth of many groups would add up to far too much.
+            busiest = max(groups, key=_growth, default=None)
+            for number, running in enumerate(groups, 1):
+                needs.add(running, _growth(running) if running is busiest else 0)
+                if number % _GROUPS_PER_TURN == 0:
+                    await asyncio.sleep(0)
+            with suppress(RuntimeError, MemoryError):  # No thread can be started just now.
+                latest[:] = judge(await measure(needs), latest)
+            await asyncio.sleep(max(interval, _INTERVAL_PER_GROUP * len(self._groups)))
+
+    async def _measure_memory(self, needs: _Needs) -> list[ResourceReport]:
+        return await start_in_thread(self._threads, partial(_read_memory, needs.memory))
+
+    async def _measure_disks(self, needs: _Needs) -> list[ResourceReport]:
+        volumes = _read_volumes(needs.directories)
+        found = await start_in_thread(self._threads, lambda: list(volumes))
+        for url, opened in needs.bounded_stores.items():
+            with suppress(StorageError):  # The store has been closed meanwhile.
+                size, available = await opened.call(opened.store.capacity)
+                found.append(ResourceReport(kind="map", name=url, size=size, available=available))
+        return found

@@ -1,0 +1,73 @@
+"""Deleting a whole store. Nothing is decoded, so this also works on a corrupt or encrypted one."""
+
+import shutil
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from mosaik._system.files import OPEN_FILES_ARE_PINNED
+from mosaik._system.syncs import sync_directory
+from mosaik.errors import StorageUnavailable
+from mosaik.storage.engine import Change, Engine, HasEpoch
+from mosaik.storage.framework.open import StoreFiles, StoreLock, translate_open_errors
+from mosaik.storage.framework.rollback import set_watermark_aside
+
+
+class Deletion(NamedTuple):
+    """A store that is locked, and that ``run`` deletes. ``files`` is empty if it is only emptied."""
+
+    url: str
+    run: Callable[[], None]
+    files: Sequence[Path] = ()
+
+
+@contextmanager
+def deleting_files(files: StoreFiles) -> Generator[Deletion]:
+    """Lock a local store for its deletion.
+
+    The watermark goes first, so that half a store is refused. The lock file goes last, so that an
+    interrupted deletion can be repeated.
+    """
+    sidecars = files.sidecars
+    if not sidecars.exists:
+        raise StorageUnavailable("there is no store", url=files.url)
+    lock = StoreLock(sidecars.lock)
+
+    def run() -> None:
+        with translate_open_errors(files.url):
+            for path in doomed:
+                if path.is_dir() and not path.is_symlink():
+                    shutil.rmtree(path)
+                else:
+                    path.unlink()
+                sync_directory(path.parent)
+            if OPEN_FILES_ARE_PINNED:
+                lock.release()
+            sidecars.lock.unlink()
+        with suppress(OSError):  # It is a mount point, holds other files, or was a file.
+            files.path.rmdir()
+
+    try:
+        own = [sidecars.watermark, sidecars.watermark.with_suffix(".sync-failure")]
+        doomed = [path for path in dict.fromkeys([*own, *files.contents()]) if path.exists()]
+        yield Deletion(files.url, run, [*doomed, sidecars.lock])
+    finally:
+        lock.release()
+
+
+def deletion_of_logs(engine: Engine, url: str, watermark: Path | None) -> Deletion:
+    """Prepare to empty, in one transaction, a store whose tables or files others may share."""
+    logs = engine.logs()
+    if not logs and not (watermark and watermark.exists()):
+        raise StorageUnavailable("there is no store", url=url)
+
+    def run() -> None:
+        with translate_open_errors(url):
+            engine.commit([Change(log=log, drop=True, meta=b"") for log in logs])
+            if watermark is not None and isinstance(engine, HasEpoch):
+                set_watermark_aside(watermark)
+            elif watermark is not None:
+                watermark.unlink(missing_ok=True)
+
+    return Deletion(url, run)

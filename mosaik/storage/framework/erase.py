@@ -1,0 +1,36 @@
+"""Erasing the pruned entries of an open log from the store's files."""
+
+from typing import Any
+
+from mosaik.errors import StorageUnavailable
+from mosaik.storage.engine import Change
+from mosaik.storage.framework.log import GroupLog
+from mosaik.storage.framework.repair import uncovered_segments
+from mosaik.storage.framework.store import EngineStore
+
+
+def erase_pruned(store: EngineStore, log: GroupLog[Any]) -> bool:
+    """Delete what a prune has only hidden, and have the engine rewrite its files. It blocks all logs.
+
+    Returns False if the engine offers no rewrite, so that its free space may still hold the entries.
+    """
+    store.check()
+    with store.exclusive() as engine:
+        if log.suspect is not None or store.lost_files:
+            raise StorageUnavailable("the log is being repaired; try again later", url=store.url)
+        group, pruned = log.identity.group, log.last_pruned
+        # A prune keeps the whole segment in which it ends.
+        with store.translate_errors():
+            rest = uncovered_segments(store.catalog.segments(group), pruned)
+        kept = [(each.first, each.blob) for each in rest]
+        store.transact(engine, [Change(log=group, delete_below=pruned.index + 1, segments=kept)])
+    return erase_free_space(store)
+
+
+def erase_free_space(store: EngineStore) -> bool:
+    """Have the engine rewrite its files, or return False if it cannot. It blocks all logs."""
+    if store.rewriter is None:
+        return False
+    with store.exclusive():
+        store.rewrite(store.rewriter)
+    return True

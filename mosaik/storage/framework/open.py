@@ -1,0 +1,336 @@
+"""Opening the store of an engine, and the files that the framework keeps beside it.
+
+Theory of operation
+-------------------
+`open_engine_store` takes these steps, in this order:
+
+1. Take the lock, so that only one process at a time lets an engine touch the files.
+2. Open the engine.
+3. Call `Engine.sync`. Pages of a commit whose sync failed may be in the kernel's cache but not on
+   the disk, and everything that the store returns must be durable.
+4. Check the encryption keys, before anything is read that a wrong key would make look corrupt.
+5. Check the store's owner and its watermark (`mosaik.storage.framework.ownership`, and
+   `mosaik.storage.framework.rollback` for a remote store).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from glob import escape
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
+
+from mosaik._system.descriptors import track_files
+from mosaik._system.file_lock import FileLock, LockHeld
+from mosaik._system.fs import make_directory
+from mosaik._system.paths import to_url_path
+from mosaik._system.syncs import sync_directory
+from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
+from mosaik.primitives.encryption import keys_in_use
+from mosaik.storage.engine import INTERRUPTS, Engine, HasEpoch, Layout, Probe, SavesCopy
+from mosaik.storage.framework.crash_recovery import is_complete
+from mosaik.storage.framework.file_guard import EnginePlace, FileGuard
+from mosaik.storage.framework.fork_safety import close_engine, register_engine
+from mosaik.storage.framework.format.encrypted import EncryptedEngine, keys_for
+from mosaik.storage.framework.format.metadata import STORE_KEY
+from mosaik.storage.framework.format.sync_failure import SyncFailure
+from mosaik.storage.framework.format.watermark import Watermark
+from mosaik.storage.framework.maintenance import change_key
+from mosaik.storage.framework.ownership import claim
+from mosaik.storage.framework.rollback import claim_remote_store
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.url import StorageURL
+
+#: The lock files of the stores that were open when this process was forked. Engines keep
+#: per-process tables of open files, as SQLite does for its locks. The fork copied those tables, so
+#: this process can never use these stores.
+_inherited_locks: Final[set[Path]] = set()
+
+
+class EngineWrapper(Engine, Protocol):
+    """An `Engine` that stands in front of another from its opening on, and closes it."""
+
+    #: Set by the framework. True if the data reaches the wrapper encrypted.
+    is_encrypted: bool
+
+    def connect(self, connect: Callable[[], Engine]) -> Engine:
+        """Open the inner engine with this function, and return it."""
+        ...
+
+
+class StoreLock(FileLock):
+    """The exclusive lock on a store. The constructor acquires it."""
+
+    def __init__(self, path: Path) -> None:
+        self._pid = os.getpid()
+        try:
+            super().__init__(path)
+        except LockHeld as error:
+            raise StorageLocked(
+                f"{error.holder} has this store open, and holds {path}; only one process "
+                "can open a store at a time. Stop that process or, if it is a `mosaik "
+                "node`, use `mosaik member inspect` or `mosaik backup`"
+            ) from error
+        except OSError as error:
+            raise StorageUnavailable(
+                f"the lock file {path} cannot be opened and locked: {error.strerror}; the store's directory "
+                f"must be writable by this user, on a file system with locks"
+            ) from error
+        if path in _inherited_locks:
+            self.release()
+            raise StorageUnavailable(
+                f"this process was forked from one that had this store open ({path}), so "
+                "its engine cannot be used here; start a new process instead, as "
+                "multiprocessing does with the method 'spawn'"
+            )
+
+    def release(self) -> None:
+        """See `FileLock.release`. A forked child calls this immediately for each inherited lock."""
+        if self._descriptor >= 0 and self._pid != os.getpid():
+            _inherited_locks.add(self.path)
+        super().release()
+
+
+class SidecarFiles(NamedTuple):
+    """The paths of the two files that the framework adds to a store."""
+
+    lock: Path
+    watermark: Path
+
+    @classmethod
+    def of(cls, path: Path, layout: Layout) -> SidecarFiles:
+        """Return the paths inside a store's directory, or next to its file."""
+        if layout is Layout.DIRECTORY:
+            return cls(path / "mosaik.lock", path / "mosaik.watermark")
+        return cls(path.with_name(path.name + ".lock"), path.with_name(path.name + ".watermark"))
+
+    @property
+    def exists(self) -> bool:
+        """True if either file exists, as it does for every store that has been opened."""
+        return self.lock.exists() or self.watermark.exists()
+
+
+class StoreFiles:
+    """The files of a local store, which need not exist. ``patterns`` match those of the engine.
+
+    If only the store's file was moved and replaced with a symbolic link, the lock and the watermark
+    remain next to the link. A store whose engine files, such as a write-ahead log, also remain there is
+    refused.
+    """
+
+    def __init__(self, scheme: str, named: Path, layout: Layout, patterns: Sequence[str]) -> None:
+        try:
+            self.path: Final = named.resolve()
+        except (OSError, RuntimeError) as error:
+            raise StorageUnavailable(f"{named} cannot be resolved: {error}") from error
+        self.url: Final = f"{scheme}://{to_url_path(self.path)}"
+        self._scheme = scheme
+        self._named = named
+        self._layout = layout
+        self._patterns = patterns
+        with translate_open_errors(self.url):
+            self.sidecars: Final = self._locate_sidecars()
+
+    def _locate_sidecars(self) -> SidecarFiles:
+        named, layout = self._named, self._layout
+        at_target, at_link = SidecarFiles.of(self.path, layout), SidecarFiles.of(named, layout)
+        if layout is not Layout.FILE or not os.path.islink(named):
+            return at_target
+        if at_target.watermark.exists() or not at_link.watermark.exists():
+            return at_target
+        for leftover in named.parent.glob(f"{escape(named.name)}-*"):
+            if leftover.is_file() and leftover.stat().st_size:
+                raise StorageUnavailable(
+                    f"the store was moved without {leftover}, which may hold acknowledged entries; move "
+                    f"that file to {self.path}{leftover.name.removeprefix(named.name)}",
+                    url=self.url,
+                )
+        return at_link
+
+    def _engine_files(self) -> list[Path]:
+        if not self.path.is_dir():
+            return [self.path]
+        found = [each for pattern in self._patterns for each in self.path.glob(pattern)]
+        return [each for each in found if each not in self.sidecars]
+
+    def contents(self) -> list[Path]:
+        """Return the engine's files and its saved copies. Other names may be those of other stores."""
+        if self._layout is Layout.DIRECTORY:
+            return sorted(each for each in self._engine_files() if each.suffix != ".rescued")
+        name = escape(self.path.name)
+        endings = ("", "-wal", "-shm", "-journal", "-wal.copying", "-wal.damaged*")
+        return [each for ending in endings for each in self.path.parent.glob(name + ending)]
+
+    def prepare(self) -> None:
+        """Create the directory. Refuse a foreign database, which opening would modify or even delete."""
+        sidecars = self.sidecars
+        make_store_directory(sidecars.lock.parent)
+        if sidecars.exists:
+            return
+        for each in self._engine_files():
+            if each.is_file() and each.stat().st_size:
+                raise StorageUnavailable(
+                    f"{each.name} does not belong to a store of mosaik: neither "
+                    f"{sidecars.lock.name} nor {sidecars.watermark.name} is next to it; choose "
+                    "another location, or restore those files",
+                    url=self.url,
+                )
+        # A power loss must not leave the engine's files without the lock file that marks them as ours.
+        sidecars.lock.touch(0o600)
+        sync_directory(sidecars.lock.parent)
+
+    def lock_existing(self) -> StoreLock:
+        """Lock the store, or raise `StorageUnavailable` if there is none."""
+        if not self.path.exists():
+            raise StorageUnavailable("there is no store", url=self.url)
+        if not self.sidecars.exists:
+            raise StorageUnavailable(
+                f"this is not a store of mosaik: neither {self.sidecars.lock.name} nor "
+                f"{self.sidecars.watermark.name} exists",
+                url=self.url,
+            )
+        return StoreLock(self.sidecars.lock)
+
+    def probe(self, url: StorageURL) -> Probe:
+        display_url = StorageURL.from_path(self._scheme, self._named, url.query).text()
+        probe = Probe(display_url, watermark=self.sidecars.watermark)
+        with translate_open_errors(display_url):
+            if not self.path.exists():
+                return probe_missing_path(probe, self._named)
+            empty = not (self._engine_files() if self.path.is_dir() else self.path.stat().st_size)
+        return probe._replace(missing=f"{self._named} is empty") if empty else probe
+
+
+def probe_missing_path(probe: Probe, path: Path) -> Probe:
+    """Complete the probe of a store whose path does not exist."""
+    for link in (path, *path.parents):
+        if link.is_symlink() and not link.exists():
+            reason = f"{link} is a symbolic link to {link.readlink()}, which does not exist"
+            return probe._replace(missing=reason, dangling=True)
+    return probe._replace(missing=f"{path} does not exist")
+
+
+def open_engine_store(
+    connect: Callable[[], Engine],
+    *,
+    key: str,
+    url: str,
+    peer: bytes,
+    sidecars: SidecarFiles | None = None,
+    remote_watermark: Path | None = None,
+    is_engine_file: Callable[[Path], bool] = lambda _: False,
+    place: EnginePlace | None = None,
+    wrapper: EngineWrapper | None = None,
+) -> EngineStore:
+    """Open an `EngineStore` without sharing it in this process.
+
+    ``connect`` is called once the lock is held. A remote store keeps no watermark if
+    ``remote_watermark`` is None. ``is_engine_file`` recognizes resolved paths that forked children must
+    not keep open.
+    """
+    mark = sidecars.watermark if sidecars is not None else remote_watermark
+    marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))
+    with ExitStack() as undo:
+        held = undo.enter_context(ExitStack())  # What the store releases after its engine.
+        held.callback(track_files(lambda path: path in marks or is_engine_file(path)))
+        lock = StoreLock(sidecars.lock) if sidecars is not None else None
+        if lock is not None:
+            held.callback(lock.release)
+        engine = register_engine(wrapper.connect(connect) if wrapper else connect())
+        inner = wrapper or engine
+        undo.callback(close_engine, inner)
+        sync_failure = _sync(engine, mark, url)
+        is_new = sync_failure.is_untrusted and engine.meta(STORE_KEY) is None
+        keys = keys_for(engine, url)
+        if wrapper is not None:
+            wrapper.is_encrypted = bool(keys)
+        readable = EncryptedEngine(inner, keys, peer, url) if keys else inner
+        watermark: Watermark | None
+        if remote_watermark is not None and isinstance(engine, HasEpoch):
+            metadata, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)
+        else:
+            path = sidecars.watermark if sidecars is not None else None
+            metadata, watermark = claim(readable, peer, url, path)
+        if watermark is not None:
+            held.callback(watermark.close)
+        if is_new:  # The metadata is that of an earlier store in this place.
+            sync_failure.remove()
+        store = EngineStore(
+            engine,
+            key=key,
+            url=url,
+            metadata=metadata,
+            watermark=watermark,
+            released=held.close,
+            sync_failure=sync_failure,
+            keys=keys,
+            guard=FileGuard(engine, watermark, lock, place, is_engine_file) if watermark else None,
+        )
+        if readable is not engine:
+            store.wrap_engine(readable)
+        if isinstance(readable, EncryptedEngine) and not keys_in_use().as_found:
+            change_key(store, readable)
+        if (
+            isinstance(engine, SavesCopy)
+            and engine.has_saved_copy
+            and is_complete(readable, watermark, url=url)
+        ):
+            engine.discard_saved_copy()
+        undo.pop_all()
+    return store
+
+
+def _sync(engine: Engine, watermark: Path | None, url: str) -> SyncFailure:
+    """Call `Engine.sync`, which may fail like any other write."""
+    sync_failure = SyncFailure(engine, watermark, url)
+    sync_failure.load()
+    try:
+        engine.sync()
+    except BaseException as error:
+        sync_failure.record(error)
+        raise
+    return sync_failure
+
+
+def unavailable(problem: str, url: str) -> StorageUnavailable:
+    """Return the error for a problem with a store's files, with the remedy if a permission is missing."""
+    # Drivers have error classes without an `errno`. The second text is SQLite's.
+    if os.strerror(errno.EACCES) in problem or "readonly database" in problem:
+        problem += (
+            "; run as the owner of the store's directory, or make it writable by this user, with all "
+            "its files"
+        )
+    return StorageUnavailable(problem, url=url)
+
+
+@contextmanager
+def translate_open_errors(url: str) -> Generator[None]:
+    """Convert an error of the kernel or the driver that occurs while opening a store."""
+    try:
+        yield
+    except (MosaikError, *INTERRUPTS):
+        raise
+    except BaseException as error:  # A driver may raise anything.
+        if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}:
+            raise StorageFull("no space to open the store", url=url) from error
+        if isinstance(error, PermissionError) and error.filename is not None:
+            raise unavailable(f"{error.filename}: {error.strerror}", url) from error
+        raise unavailable(f"the store cannot be opened: {error}", url) from error
+
+
+def make_store_directory(path: Path) -> None:
+    """Create a directory durably, or raise `StorageUnavailable`."""
+    try:
+        make_directory(path)
+        # The process that created the directory may have been killed before it synced the parent.
+        # If the parent is unreadable, this user cannot have created anything in it.
+        with suppress(PermissionError):
+            sync_directory(path.parent)
+    except OSError as error:
+        raise StorageUnavailable(
+            f"the directory {path} cannot be created: {error.strerror}; make it writable "
+            "by this user, or choose another one"
+        ) from error

@@ -1,0 +1,47 @@
+"""The limit on the concurrent elections of a node's groups."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.groups.fakes import World, fast
+from tests.replica.bonds.test_dial_limits import join_many
+from tests.waiting import leave_time, until
+
+CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10_000)
+
+
+def drop(bond: object, message: object) -> None:
+    """Stand in for `Driver.on_message`."""
+
+
+async def test_voter_without_turn_votes_but_does_not_campaign(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    groups = join_many([await world.node() for _ in range(3)], 1, CONFIG)
+    await asyncio.gather(*(each.when().online() for each in groups))
+    await until(lambda: any(each.is_leader for each in groups), 20)
+    leader, chosen, other = sorted(groups, key=lambda each: not each.is_leader)
+    for each in (chosen, other):
+        monkeypatch.setattr(each._running.mesh.peering.elections, "_limit", 0)
+    with monkeypatch.context() as patch:  # The first campaign needs no turn, so it must fail.
+        for each in (chosen, other):
+            patch.setattr(each._running._driver, "on_message", drop)
+        leader._running.request_stop()
+        await until(
+            lambda: all(each._running._driver._quiescence.is_waiting for each in (chosen, other)),
+            20,
+        )
+        await leave_time(CONFIG.election_timeout + CONFIG.election_timeout_jitter)
+    other._running._driver._expire()  # a step after its timer has expired
+    await leave_time(0.1)
+    assert chosen.leader is other.leader is None
+    queue = chosen._running.mesh.peering.elections
+    monkeypatch.setattr(queue, "_limit", 1)
+    queue._admit()
+    await until(lambda: chosen.is_leader and other.leader is not None, 20)
+    assert not other._running._driver._quiescence.is_waiting
+    await until(lambda: not queue._running, 20)
+    await asyncio.gather(*(each.close() for each in groups))

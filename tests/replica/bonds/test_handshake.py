@@ -1,0 +1,141 @@
+"""The initiator verifies the acceptor, and the acceptor limits half-open handshakes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from mosaik.groups import GroupKey
+from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.replica.bonds.handshake import Handshake
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
+from mosaik.transport.contract import CloseReason, Link
+from tests.groups.fakes import KEY, FakeNode, World
+from tests.replica.bonds.test_bond import GROUP, AnyGroup, closed, dial, join
+
+
+class FakeAcceptor:
+    """A node that lists the group and replies to every handshake with ``answer``."""
+
+    def __init__(self, node: FakeNode, answer: Callable[[FakeNode, Link], bytes]) -> None:
+        self._node = node
+        self._answer = answer
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.code: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        node._handlers[PROTOCOL] = self._accept
+        node.add_groups(GROUP.group_id)
+
+    def _accept(self, link: Link) -> None:
+        task = asyncio.ensure_future(self._greet(link))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _greet(self, link: Link) -> None:
+        start_codec.decode(await link.receive(1.0))
+        link.send(self._answer(self._node, link))
+        code = await closed(link)
+        if not self.code.done():
+            self.code.set_result(code)
+
+
+def handshake_reply(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) -> bytes:
+    proof = key.proof(
+        binding=link.binding,
+        initiator=link.remote,
+        acceptor=node.peer,
+        by_initiator=False,
+        network=node.network_id,
+        group=GROUP.group_id,
+    )
+    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, SUPPORTED))
+
+
+async def outcome(world: World, answer: Callable[[FakeNode, Link], bytes]) -> tuple[int, AnyGroup]:
+    honest, impostor = await world.node(), await world.node()
+    acceptor = FakeAcceptor(impostor, answer)
+    group = join(honest)
+    return await asyncio.wait_for(acceptor.code, 5), group
+
+
+async def test_acceptor_without_key_is_refused(world: World) -> None:
+    outsider = GroupKey.generate()
+    code, group = await outcome(
+        world, lambda node, link: handshake_reply(node, link, outsider, node)
+    )
+    assert code == CloseReason.INVALID_PROOF
+    assert group.bonds().is_empty
+    await group.close()
+
+
+async def test_no_signature_is_checked_for_acceptor_without_key(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A peer without the key must not be able to cause expensive work."""
+    decoded: list[bytes] = []
+    decode = SignedPeerEntry.decode
+
+    def counting(raw: bytes) -> SignedPeerEntry:
+        decoded.append(raw)
+        return decode(raw)
+
+    monkeypatch.setattr(SignedPeerEntry, "decode", counting)
+
+    def unproven(node: FakeNode, link: Link) -> bytes:
+        return end_codec.encode(HandshakeEnd(bytes(32), node.entry().raw, SUPPORTED))
+
+    code, group = await outcome(world, unproven)
+    assert code == CloseReason.INVALID_PROOF
+    assert decoded == []
+    await group.close()
+
+
+async def test_acceptor_with_entry_of_another_peer_is_refused(world: World) -> None:
+    third = await world.node()
+    code, group = await outcome(world, lambda node, link: handshake_reply(node, link, KEY, third))
+    assert code == CloseReason.INVALID_HANDSHAKE
+    assert group.bonds().is_empty
+    await group.close()
+
+
+async def test_planted_bug_without_proof_check_admits_acceptor_without_key(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def accept_all(*args: Any, **more: Any) -> None:
+        """Check nothing."""
+
+    monkeypatch.setattr(Handshake, "check", accept_all)
+    honest, impostor = await world.node(), await world.node()
+    FakeAcceptor(
+        impostor, lambda node, link: handshake_reply(node, link, GroupKey.generate(), node)
+    )
+    async with join(honest) as group:
+        while not group.bonds().contains_peer(impostor.peer):
+            await group.bonds().changed()
+
+
+async def test_stalled_handshakes_of_one_peer_do_not_block_others(world: World) -> None:
+    """A peer's new links evict only its own oldest half-open links."""
+    node, other = await world.node(), await world.node()
+    async with join(node) as group:
+        await group.when().online()
+        outsider = await world.node()
+        links = [await outsider.dial(node.transport.address, node.peer, 1.0) for _ in range(300)]
+        assert await closed(links[0]) == CloseReason.TOO_MANY
+        assert not links[-1].closed
+        async with join(other) as second:
+            while second.bonds().is_empty:
+                await second.bonds().changed()
+
+
+@pytest.mark.slow
+async def test_oldest_half_open_link_is_closed_at_total_limit(world: World) -> None:
+    node = await world.node()
+    async with join(node) as group:
+        await group.when().online()
+        links = [link for _ in range(260) for link in [(await dial(world, node))[1]]]
+        assert await closed(links[0]) == CloseReason.TOO_MANY
+        assert not links[-1].closed

@@ -1,0 +1,113 @@
+"""Bonds that end in the same turn in which a bond is formed or the group ends."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+
+from mosaik.replica.bonds.bond import Bond, BondEvent
+from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, RepairRequest, bond_codec
+from mosaik.replica.driver import Driver
+from mosaik.transport import CloseReason, Link
+from mosaik.transport.multiplex import HEADER, WHOLE
+from tests.groups.fakes import KEY, FakeNode, World
+from tests.replica.bonds.test_bond import GROUP, join, start
+from tests.replica.bonds.test_handshake import handshake_reply
+from tests.waiting import until
+
+
+def _ignore(frame: bytes) -> None:
+    del frame
+
+
+def serve_handshakes(node: FakeNode, then: Callable[[Link], None]) -> list[Link]:
+    """Make ``node`` list the group and call ``then`` on each handshake. Return its incoming links."""
+    dialled: list[Link] = []
+
+    def accept(link: Link) -> None:
+        def on_frame(frame: bytes) -> None:
+            del frame
+            link.on_frame = _ignore
+            then(link)
+
+        dialled.append(link)
+        link.on_frame = on_frame
+
+    node._handlers[PROTOCOL] = accept
+    node.add_groups(GROUP.group_id)
+    return dialled
+
+
+def agree(node: FakeNode, link: Link) -> None:
+    """Reply to a handshake as a member does."""
+    link.send(handshake_reply(node, link, KEY, node))
+
+
+@pytest.mark.slow
+async def test_peer_is_redialled_when_bond_ends_in_turn_of_its_handshake(
+    world: World,
+) -> None:
+    node, other = await world.node(), await world.node()
+
+    def leave(link: Link) -> None:
+        agree(other, link)
+        link.close(CloseReason.TIMEOUT, "planted by the test")
+
+    dialled = serve_handshakes(other, leave)
+    async with join(node):
+        await until(lambda: len(dialled) > 3)
+
+
+async def test_message_on_replaced_bond_is_dropped(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both sides dial. A reply, a message, that link's end and the other handshake arrive together."""
+    other, node = sorted([await world.node(), await world.node()], key=lambda each: each.peer)
+    formed, messages = list[Bond](), list[BondEvent]()
+    on_bonded, on_message = Driver.on_bonded, Driver.on_message
+
+    def note_bond(driver: Driver, bond: Bond) -> None:
+        formed.append(bond)
+        bond.formed_at -= HANDSHAKE_TIMEOUT  # A younger bond would not be replaced.
+        on_bonded(driver, bond)
+
+    def note_message(driver: Driver, bond: Bond, message: BondEvent) -> None:
+        messages.append(message)
+        on_message(driver, bond, message)
+
+    monkeypatch.setattr(Driver, "on_bonded", note_bond)
+    monkeypatch.setattr(Driver, "on_message", note_message)
+    links = list[Link]()
+
+    def cross(link: Link) -> None:
+        if links:
+            agree(other, link)
+            link.send(HEADER.pack(WHOLE, 1) + bond_codec.encode(RepairRequest(77)))
+            link.close(CloseReason.TIMEOUT, "planted by the test")
+            links[0].send(start(other, links.pop()))
+
+    async with join(node) as group:
+        await group.when().online()
+        links.append(await other.dial(node.transport.address, node.peer, 1.0))
+        serve_handshakes(other, cross)
+        await until(lambda: len(formed) > 1)
+        await asyncio.sleep(0)  # Let the loop deliver the rest of that read.
+        assert RepairRequest(77) not in messages
+
+
+async def test_stopped_mesh_forms_no_bond(world: World) -> None:
+    """The handshake completes one turn before the search is cancelled."""
+    node, other = await world.node(), await world.node()
+    other._handlers[PROTOCOL] = lambda _: None
+    group = join(node)
+    await group.when().online()
+    mesh = group._running.mesh
+    await group.close()
+    link = await node.dial(other.transport.address, other.peer, 1.0)
+    mesh._form_bond(link, other.entry(), 3, HandshakeEnd(bytes(32), b"", SUPPORTED))
+    assert link.closed
+    assert not list(mesh.bonds)

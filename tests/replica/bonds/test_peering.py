@@ -1,0 +1,143 @@
+"""What the groups of a node share: one connection per peer, and the node's entry."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik.errors import GroupError
+from mosaik.groups import GroupKey
+from mosaik.machines import Counter
+from mosaik.replica.bonds import peering
+from mosaik.replica.bonds.mesh import Mesh
+from mosaik.replica.bonds.wire import Goodbye, bond_codec
+from mosaik.transport import CloseReason
+from tests.groups.fakes import FakeNode, World, fast
+from tests.groups.test_group import CounterGroup
+from tests.internals import bonds_of
+from tests.replica.bonds.test_bond import GROUP, closed, join, start
+from tests.replica.bonds.test_dial_limits import join_many
+from tests.waiting import until
+
+CONFIG = fast(bootstrap_expect=2, election_timeout=5.0, max_missed_heartbeats=1000)
+
+
+async def bonded_pairs(world: World, count: int) -> tuple[list[FakeNode], list[CounterGroup]]:
+    nodes = [await world.node() for _ in range(2)]
+    groups = join_many(nodes, count, CONFIG)
+    await until(lambda: all(len(group.bonds()) for group in groups), 20)
+    return nodes, groups
+
+
+async def close(groups: list[CounterGroup]) -> None:
+    await asyncio.gather(*(group.close() for group in groups))
+
+
+@pytest.mark.slow
+async def test_groups_share_connection_which_ends_with_last_bond(world: World) -> None:
+    (one, _), groups = await bonded_pairs(world, 10)
+    assert len(one.transport.links) <= 2  # The first dials may cross.
+    assert len({bond.id for group in groups for bond in group.bonds()}) == 10
+    await close(groups)
+    await until(lambda: not one.transport.links)
+
+
+async def test_stream_of_peer_that_knows_only_another_key_is_refused(world: World) -> None:
+    (one, other), groups = await bonded_pairs(world, 1)
+    async with join(other) as secret:
+        await secret.when().online()
+        connection = groups[0]._running.mesh.peering.connection_to(other.peer)
+        assert connection is not None
+        stream = connection.streams.open()
+        stream.send(start(one, stream, GroupKey.generate()))
+        assert await closed(stream) == CloseReason.INVALID_PROOF
+        replayed = connection.streams.open()
+        replayed.send(start(one, stream))
+        assert await closed(replayed) == CloseReason.INVALID_PROOF
+        assert secret.bonds().is_empty
+        honest = connection.streams.open()
+        honest.send(start(one, honest))
+        await honest.receive(5)
+        assert secret.id == GROUP.group_id
+        assert secret.bonds().contains_peer(one.peer)
+    await close(groups)
+
+
+async def test_violation_in_one_group_leaves_bonds_of_others(world: World) -> None:
+    _, groups = await bonded_pairs(world, 3)
+    bad, *others = (next(iter(bonds_of(group))) for group in groups[::2])
+    bad._link.send(b"\xff" * 50)
+    assert (await bad.terminated()).code == CloseReason.PROTOCOL_VIOLATION
+    await groups[2].execute(Counter.Increment(1))
+    assert not any(bond.is_terminated for bond in others)
+    await close(groups)
+
+
+async def test_invalid_control_message_closes_connection(world: World) -> None:
+    (_, other), groups = await bonded_pairs(world, 1)
+    (bond,) = bonds_of(groups[0])
+    assert bond._shared is not None
+    bond._shared.streams.send_control(bond_codec.encode(Goodbye()))
+    assert (await bond.terminated()).code == CloseReason.PROTOCOL_VIOLATION
+    await until(lambda: groups[0].bonds().get(other.peer) not in (None, bond), 20)
+    await close(groups)
+
+
+async def test_groups_that_start_together_share_versions_of_entry(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, batches = await world.node(), list[int]()
+    add_groups = node.add_groups
+
+    def counted(*groups: Any) -> None:
+        batches.append(len(groups))
+        add_groups(*groups)
+
+    monkeypatch.setattr(node, "add_groups", counted)
+    groups = join_many([node], 10, CONFIG)
+    await until(lambda: sum(batches) == 10)
+    assert batches == [1, 9]
+    await close(groups)
+
+
+async def test_changed_entry_is_examined_only_by_groups_that_it_concerns(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, examined = await world.node(), set[bytes]()
+    groups = join_many([node], 5, CONFIG)
+    await until(lambda: len(node.entry().entry.groups) == 5)
+
+    def reconcile(mesh: Mesh) -> None:
+        examined.add(mesh._config.group_id)
+
+    monkeypatch.setattr(Mesh, "reconcile", reconcile)
+    (await world.node()).add_groups(groups[3].id)
+    await until(lambda: bool(examined))
+    assert examined == {groups[3].id}
+    await close(groups)
+
+
+async def test_join_beyond_limit_raises_until_a_group_is_closed(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peering, "MAX_GROUPS", 2)
+    node = await world.node()
+    groups = join_many([node], 2, CONFIG)
+    with pytest.raises(GroupError, match="at most 2 groups; close a group"):
+        join(node)
+    await groups[0].close()
+    await join(node).close()
+    await close(groups)
+
+
+async def test_join_raises_if_entry_has_no_room(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = await world.node()
+    monkeypatch.setattr(peering, "MAX_ENTRY_SIZE", len(node.entry().raw) + 50)
+    groups = join_many([node], 1, CONFIG)
+    with pytest.raises(GroupError, match="room for only 1 groups; remove tickets"):
+        join(node)
+    await close(groups)

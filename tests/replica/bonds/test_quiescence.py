@@ -1,0 +1,218 @@
+"""Quiescent groups: they take no steps, and each kind of failure wakes them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from mosaik.consensus import Consensus
+from mosaik.errors import StorageUnavailable
+from mosaik.groups import ConsensusConfig, GroupKey
+from mosaik.machines import Counter
+from mosaik.replica.bonds.connection import SharedConnection
+from mosaik.replica.bonds.quiescence import Quiescence
+from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.groups.test_group import CounterGroup
+from tests.replica.bonds.test_dial_limits import join_many
+from tests.waiting import leave_time, until
+
+#: Bonds never time out here, so that only the wake-up rule can end a quiescence.
+CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10_000)
+
+
+def is_quiescent(group: CounterGroup) -> bool:
+    return group._running._driver._quiescence.is_quiescent
+
+
+class Member:
+    """A node with a replica of the group under test, and one of a second group."""
+
+    def __init__(self, node: FakeNode) -> None:
+        self.node, self.store = node, FakeStore()
+        self.group, self.other = self._join("first", self.store), self._join("second", FakeStore())
+
+    def _join(self, name: str, store: FakeStore) -> CounterGroup:
+        key = GroupKey.from_secret(f"the {name} group of a test of quiescence")
+        stage = self.node.groups.with_key(key).with_state_machine(Counter())
+        return stage.with_log_storage(store).with_consensus_config(CONFIG).join()
+
+
+async def quiescent(members: list[Member]) -> None:
+    await until(lambda: all(is_quiescent(each.group) for each in members), 20)
+
+
+@pytest_asyncio.fixture
+async def members(world: World) -> AsyncIterator[list[Member]]:
+    """Three members of a quiescent group, the leader first."""
+    members = [Member(await world.node()) for _ in range(3)]
+    await quiescent(members)
+    yield sorted(members, key=lambda each: not each.group.is_leader)
+    world.hub.heal()
+    await asyncio.gather(*(group.close() for each in members for group in (each.group, each.other)))
+
+
+def fail_store(member: Member) -> None:
+    member.store.refuse_open = error = StorageUnavailable("planted by the test")
+    member.group._running.release_store(error)
+
+
+def do_nothing(_: object) -> None:
+    """Stand in for a method that wakes a group."""
+
+
+def stop_failovers(members: list[Member], monkeypatch: pytest.MonkeyPatch) -> None:
+    for each in members:
+        monkeypatch.setattr(each.group._running.mesh.peering.failovers, "_limit", 0)
+
+
+def has_leader(members: list[Member]) -> bool:
+    return any(each.group.is_leader for each in members)
+
+
+FAILURES: dict[str, Callable[[World, Member], object]] = {
+    "crash": lambda world, leader: leader.node.crash(),
+    "partition": lambda world, leader: world.hub.isolate(leader.node.peer),
+    "store": lambda world, leader: fail_store(leader),
+    "end": lambda world, leader: leader.group._running.request_stop(),
+}
+
+
+async def test_quiescent_group_takes_no_steps_until_a_request(
+    members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps, step = list[Consensus](), Consensus.step
+    cores = [each.group._running.port.core for each in members]
+
+    def counted(core: Consensus, *arguments: Any) -> Any:
+        steps.append(core)
+        return step(core, *arguments)
+
+    monkeypatch.setattr(Consensus, "step", counted)
+    async with asyncio.timeout(20):
+        while True:  # A stall of this process wakes the group.
+            await quiescent(members)
+            steps.clear()
+            await leave_time(2 * CONFIG.election_timeout)
+            if not any(core in cores for core in steps):
+                break
+    await members[1].group.execute(Counter.Increment(1))
+    await quiescent(members)
+    assert await members[2].group.query(Counter.Value()) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", FAILURES)
+async def test_failure_of_quiescent_leader_causes_election(
+    world: World, members: list[Member], failure: str
+) -> None:
+    leader, *followers = members
+    FAILURES[failure](world, leader)
+    await until(lambda: has_leader(followers) and not leader.group.is_leader, 20)
+    if failure == "crash":
+        await quiescent(followers)  # A dead member does not keep the others awake.
+
+
+@pytest.mark.slow
+async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
+    members: list[Member],
+) -> None:
+    leader, *followers = members
+    for follower in followers:
+        fail_store(follower)
+    await until(lambda: not leader.group.is_leader, 20)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("failure", "owner", "method"),
+    [("partition", SharedConnection, "_notify_watchers"), ("store", Quiescence, "on_detached")],
+)
+async def test_planted_bug_without_wake_up_leaves_group_without_leader(
+    world: World,
+    members: list[Member],
+    monkeypatch: pytest.MonkeyPatch,
+    failure: str,
+    owner: type,
+    method: str,
+) -> None:
+    monkeypatch.setattr(SharedConnection, "_notify_watchers", do_nothing)  # also for a stall
+    await leave_time(CONFIG.heartbeat_interval)  # A wake-up may be under way.
+    await quiescent(members)
+    leader, *followers = sorted(members, key=lambda each: not each.group.is_leader)
+    monkeypatch.setattr(owner, method, do_nothing)
+    FAILURES[failure](world, leader)
+    await leave_time(3 * CONFIG.election_timeout)
+    assert not has_leader(followers)
+
+
+@pytest.mark.slow
+async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) -> None:
+    await asyncio.gather(*(each.other.close() for each in members))
+    await members[0].group.execute(Counter.Increment(1))
+    await leave_time(2 * CONFIG.election_timeout)
+    assert not any(is_quiescent(each.group) for each in members)
+
+
+@pytest.mark.slow
+async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
+    members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stop_failovers(members, monkeypatch)
+    leader, *followers = members
+    leader.node.crash()
+    await until(lambda: all(len(each.group.bonds()) == 1 for each in followers))
+    assert all(is_quiescent(each.group) for each in followers)
+    await followers[0].group.execute(Counter.Increment(1))
+
+
+@pytest.mark.slow
+async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
+    world: World, members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stop_failovers(members, monkeypatch)
+    leader, *followers = members
+    world.hub.isolate(leader.node.peer)
+    await leave_time(3 * CONFIG.election_timeout)
+    await followers[0].group.execute(Counter.Increment(1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("survivor", ["leader", "follower"])
+async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
+    members: list[Member], monkeypatch: pytest.MonkeyPatch, survivor: str
+) -> None:
+    members[2].node.crash()
+    await until(lambda: all(len(each.group.bonds()) == 1 for each in members[:2]))
+    await members[0].group.execute(Counter.Increment(1))
+    await quiescent(members[:2])
+    await leave_time(2 * CONFIG.election_timeout)  # Until the last timers have fired.
+    stop_failovers(members, monkeypatch)
+    last, other = sorted(
+        members[:2], key=lambda each: each.group.is_leader != (survivor == "leader")
+    )
+    other.node.crash()
+    await until(lambda: last.group.leader is None, 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", ["crash", "partition"])
+async def test_many_quiescent_groups_replace_failed_node_and_become_quiescent_again(
+    world: World, failure: str
+) -> None:
+    nodes = [await world.node() for _ in range(3)]
+    groups = join_many(nodes, 60, ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2))
+    await until(lambda: all(map(is_quiescent, groups)), 60)
+    victim = max(range(3), key=lambda at: sum(group.is_leader for group in groups[at::3]))
+    peer = nodes[victim].peer
+    others = [group for at, group in enumerate(groups) if at % 3 != victim]
+    if failure == "crash":
+        nodes[victim].crash()
+    else:
+        world.hub.isolate(peer)
+    await until(lambda: all(each.leader != peer and is_quiescent(each) for each in others), 60)
+    world.hub.heal()
+    await asyncio.gather(*(group.close() for group in groups))

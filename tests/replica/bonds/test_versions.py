@@ -1,0 +1,68 @@
+"""Two members use the highest protocol version that both speak, or say why they cannot bond."""
+
+from __future__ import annotations
+
+import logging
+
+import msgspec
+import pytest
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik.primitives.old_release import OLD_PEER
+from mosaik.replica.bonds import handshake, mesh
+from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
+from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
+from tests.groups.fakes import FakeNode, World
+from tests.replica.bonds.test_bond import AnyGroup, join
+from tests.waiting import until
+
+ID = bytes(32)
+
+
+def join_speaking(node: FakeNode, versions: VersionRange) -> AnyGroup:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(handshake, "SUPPORTED", versions)
+        return join(node)
+
+
+@pytest.mark.parametrize(("one", "other", "expected"), [((3, 4), (3, 3), 3), ((3, 5), (4, 9), 5)])
+async def test_bond_uses_highest_common_version(
+    world: World, one: tuple[int, int], other: tuple[int, int], expected: int
+) -> None:
+    groups = [join_speaking(await world.node(), VersionRange(*each)) for each in (one, other)]
+    await until(lambda: all(group.bonds() for group in groups))
+    assert [bond.protocol_version for group in groups for bond in group.bonds()] == [expected] * 2
+    for group in groups:
+        await group.close()
+
+
+@pytest.mark.parametrize(
+    ("versions", "remedy"),
+    [(VersionRange(6, 7), OLD_PEER), (VersionRange(99, 99), "upgrade mosaik on {own}")],
+    ids=["0.12", "later"],
+)
+async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
+    versions: VersionRange,
+    remedy: str,
+    world: World,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
+    other, own = await world.node(), await world.node()
+    groups = [join_speaking(other, versions), join(own)]
+    await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
+    assert f"{other.peer.short} speaks {versions}" in caplog.text
+    assert f"{own.peer.short} speaks {SUPPORTED}" in caplog.text
+    assert remedy.format(own=own.peer.short) in caplog.text
+    for group in groups:
+        assert group.bonds().is_empty
+        assert group._running.mesh.claimants(), "the node would bootstrap a second cluster"
+    for group in groups:
+        await group.close()
+
+
+def test_handshake_with_fields_of_later_version_is_decoded() -> None:
+    start, end = HandshakeStart(ID, ID, ID, b"", None, SUPPORTED), HandshakeEnd(ID, b"", SUPPORTED)
+    assert start_codec.decode(msgspec.msgpack.encode([*msgspec.structs.astuple(start), 7])) == start
+    assert end_codec.decode(msgspec.msgpack.encode([*msgspec.structs.astuple(end), 7])) == end

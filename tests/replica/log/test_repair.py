@@ -1,0 +1,346 @@
+"""A replica repairs corrupt acknowledged entries from its peers before it takes part again."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import cast
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik.errors import CorruptEntry, GroupTerminated
+from mosaik.machines import Counter
+from mosaik.primitives.entry import join_sealed
+from mosaik.replica import lifecycle
+from mosaik.replica.bonds.bond import Bond, Bonds
+from mosaik.replica.bonds.wire import RepairRequest, RepairResponse
+from mosaik.replica.log import open, repair, repair_fetch
+from mosaik.replica.log.repair_fetch import RepairFetcher
+from mosaik.storage import Capability, Description, Store
+from mosaik.storage.framework.format.segments import HEAD_SIZE
+from tests.groups.fakes import KEY, FakeNode, World, fast
+from tests.groups.test_group import CounterGroup, close_all, join, settle
+from tests.storage.support import Disk, DiskEngine, entries, identity, open_disk
+from tests.waiting import leave_time, until
+
+COMMANDS = 12
+
+
+class Engine(DiskEngine):
+    """An engine that claims durability. On a volatile store, a node would leave when it closes."""
+
+    def describe(self) -> Description:
+        return replace(super().describe(), capabilities=frozenset({Capability.KILL_SAFE}))
+
+
+class Site:
+    """A node and its disk."""
+
+    def __init__(self, node: FakeNode, path: Path, members: int) -> None:
+        self.node, self.path, self.members = node, path, members
+        self.disk = Disk()
+
+    def join(self) -> CounterGroup:
+        self.store = Store(open_disk(self.disk, self.path, engine=Engine, peer=self.node.peer))
+        stage = self.node.groups.with_key(KEY).with_state_machine(Counter())
+        config = fast(bootstrap_expect=self.members)
+        return stage.with_log_storage(self.store).with_consensus_config(config).join()
+
+    async def close(self, group: CounterGroup) -> None:
+        await group.close()
+        self.store.close()
+
+    def flip(self, index: int) -> None:
+        """Flip a bit in the segment that holds an entry."""
+        [log] = {log for log, first in self.disk.cache if first > 0}
+        first = max(at for each, at in self.disk.cache if each == log and at <= index)
+        blob = bytearray(self.disk.cache[log, first])
+        blob[-1] ^= 1
+        assert len(blob) > HEAD_SIZE
+        self.disk.cache[log, first] = bytes(blob)
+
+
+async def stopped_sites(world: World, path: Path, members: int) -> list[Site]:
+    """Return stopped nodes that have counted to `COMMANDS`."""
+    sites = [Site(await world.node(), path / str(n), members) for n in range(members)]
+    groups = [site.join() for site in sites]
+    await settle(groups)
+    last = [await groups[0].execute(Counter.Increment(1)) for _ in range(COMMANDS)][-1]
+    for group in groups:
+        await group.when().committed().reaches(last)
+    await asyncio.gather(*(site.close(group) for site, group in zip(sites, groups, strict=True)))
+    return sites
+
+
+async def restart_and_check(sites: list[Site]) -> int:
+    """Restart the nodes, check that none lacks a command, and return the last index."""
+    groups = [site.join() for site in sites]
+    await settle(groups)
+    applied = await groups[0].execute(Counter.Increment(1))
+    for group in groups:
+        await group.when().committed().reaches(applied)
+        assert await group.query(Counter.Value()) == COMMANDS + 1
+    await asyncio.gather(*(site.close(group) for site, group in zip(sites, groups, strict=True)))
+    return applied
+
+
+async def test_two_of_three_replicas_repair_different_corrupt_entries(
+    world: World, tmp_path: Path
+) -> None:
+    """The third replica alone may lack entries that only the corrupt two have."""
+    sites = await stopped_sites(world, tmp_path, 3)
+    sites[0].flip(5)
+    sites[1].flip(9)
+    applied = await restart_and_check(sites)
+    logs: list[object] = []
+    for site in sites:
+        store = open_disk(site.disk, site.path, peer=site.node.peer)
+        [log_identity] = store.logs()
+        log = store.log(log_identity)
+        assert log.suspect is None
+        logs.append(log.get_range(1, applied))
+        store.close()
+    assert logs[0] == logs[1] == logs[2]
+
+
+@pytest.mark.slow
+async def test_repair_keeps_waiting_while_no_peer_participates(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The nodes start one after another. If the first gave up early, neither could ever be elected."""
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 1.0)
+    sites = (await stopped_sites(world, tmp_path, 3))[:2]
+    sites[0].flip(5)
+    sites[1].flip(9)
+    first = sites[0].join()
+    await leave_time(1.5)
+    second = sites[1].join()
+    for group in (first, second):
+        await group.when().online()
+        assert await group.query(Counter.Value()) == COMMANDS
+    await asyncio.gather(sites[0].close(first), sites[1].close(second))
+
+
+@pytest.mark.slow
+async def test_repair_keeps_waiting_beside_peer_with_suspect_tail(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That peer cannot lead, so no leader would resend what the second replica gives up."""
+    sites = await stopped_sites(world, tmp_path, 3)
+    sites[0].flip(9)
+    sites[1].flip(9)
+    with monkeypatch.context() as patch:
+        patch.setattr(repair_fetch, "MAX_WAIT", 0.5)
+        first = sites[0].join()
+        await until(lambda: first._running.view is not None)  # It has given up the repair.
+    second = sites[1].join()
+    await leave_time(2 * repair_fetch.PEER_WAIT)
+    assert second._running.view is None
+    groups = [first, second, sites[2].join()]
+    for group in groups:
+        await group.when().online()
+        assert await group.query(Counter.Value()) == COMMANDS
+    await close_all(groups)
+
+
+@pytest.mark.slow
+async def test_replica_that_gave_up_still_serves_entries_after_corrupt_one(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The third replica is intact, but was offline when these entries were committed."""
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.5)
+    sites = [Site(await world.node(), tmp_path / str(n), 3) for n in range(3)]
+    groups = [site.join() for site in sites]
+    await settle(groups)
+    await sites[2].close(groups.pop())
+    for group in groups:
+        await group.when().online()
+    last = [await groups[0].execute(Counter.Increment(1)) for _ in range(COMMANDS)][-1]
+    for group in groups:
+        await group.when().committed().reaches(last)
+    await asyncio.gather(*(site.close(group) for site, group in zip(sites, groups, strict=False)))
+    sites[0].flip(last - 5)
+    sites[1].flip(last - 1)
+    first, third = sites[0].join(), sites[2].join()
+    await until(lambda: first._running.view is not None)  # It has given up the repair.
+    second = sites[1].join()
+    for group in (first, second, third):
+        await group.when().online()
+        assert await group.query(Counter.Value()) == COMMANDS
+    await close_all([first, second, third])
+
+
+@pytest.mark.slow
+async def test_leader_resends_entries_when_repair_fails(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def serve_nothing(*_: object) -> None:
+        """Serve nothing."""
+
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.1)
+    monkeypatch.setattr(RepairFetcher, "_serve", serve_nothing)
+    sites = await stopped_sites(world, tmp_path, 3)
+    sites[0].flip(5)
+    await restart_and_check(sites)
+
+
+@pytest.mark.slow
+async def test_repair_includes_earlier_corrupt_entries(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Recovery reads the newest configuration first, so it can meet the later corruption first."""
+    before = lifecycle.RunningGroup._try_repair
+
+    async def repair_next_index(group: lifecycle.RunningGroup, index: int) -> bool:
+        return await before(group, index + 1)
+
+    monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", repair_next_index)
+    sites = await stopped_sites(world, tmp_path, 3)
+    sites[0].flip(5)
+    sites[0].flip(6)
+    await restart_and_check(sites)
+    assert "entry 6 was repaired" in caplog.text
+
+
+@pytest.mark.slow
+async def test_repair_that_finishes_after_timeout_is_kept(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The entry is written just after the group has given up waiting for it."""
+    before = lifecycle.RunningGroup._try_repair
+
+    async def late(group: lifecycle.RunningGroup, index: int) -> bool:
+        assert await before(group, index)
+        return False
+
+    monkeypatch.setattr(lifecycle.RunningGroup, "_try_repair", late)
+    sites = await stopped_sites(world, tmp_path, 3)
+    sites[0].flip(5)
+    await restart_and_check(sites)
+
+
+async def test_sole_replica_with_corrupt_entry_ends_group(
+    world: World,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)
+    [site] = await stopped_sites(world, tmp_path, 1)
+    site.flip(5)
+    group = site.join()
+    with pytest.raises(GroupTerminated, match="entry 5") as ended:
+        await group.when().online()
+    assert isinstance(ended.value.__cause__, CorruptEntry)
+    assert caplog.text.count("requesting it from the other members") == 1, (
+        "the repair is tried once"
+    )
+    await site.close(group)
+
+
+async def test_sole_voter_does_not_truncate_acknowledged_entries(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An earlier configuration had a second voter, which can no longer resend the entry."""
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)
+    sites = [Site(await world.node(), tmp_path / str(n), 2) for n in range(2)]
+    first, second = [site.join() for site in sites]
+    await settle([first, second])
+    await second.leave()
+    last = [await first.execute(Counter.Increment(1)) for _ in range(COMMANDS)][-1]
+    await sites[0].close(first)
+    before = dict(sites[0].disk.cache)
+    sites[0].flip(last - 2)
+    group = sites[0].join()
+    with pytest.raises(GroupTerminated, match=f"entry {last - 2}"):
+        await group.when().online()
+    await sites[0].close(group)
+    assert sites[0].disk.cache.keys() == before.keys()
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("is_repaired", [False, True])
+async def test_group_ends_when_entry_is_corrupt_at_every_opening(
+    world: World, monkeypatch: pytest.MonkeyPatch, is_repaired: bool
+) -> None:
+    opened: list[CorruptEntry | None] = []
+
+    async def open_log(*arguments: object) -> None:
+        opened.append(cast("CorruptEntry | None", arguments[-1]))
+        raise CorruptEntry(5, "the disk loses every write")
+
+    async def fetch_and_repair(*_: object) -> None:
+        """Pretend that a peer supplied the entry."""
+
+    monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.01)
+    monkeypatch.setattr(lifecycle, "open_log", open_log)
+    if is_repaired:
+        monkeypatch.setattr(repair, "_fetch_and_repair", fetch_and_repair)
+    group = join(await world.node())
+    with pytest.raises(GroupTerminated):
+        await group.when().online()
+    intact_openings = 1 + is_repaired  # After a repair, the log is opened once more as if intact.
+    assert opened[:intact_openings] == [None] * intact_openings
+    assert None not in opened[intact_openings:], "later openings skip the corrupt entry"
+    assert len(opened) == lifecycle.MAX_FAILURES + is_repaired
+    await group.close()
+
+
+async def test_fetcher_does_not_repeat_request_at_once_after_response() -> None:
+    requests: list[object] = []
+
+    class Member:
+        is_terminated = False
+
+        def send(self, message: object) -> None:
+            requests.append(message)
+            fetcher.on_message(cast("Bond", self), RepairResponse(3, join_sealed(entries(4)[2:])))
+
+    member = Member()
+    fetcher = RepairFetcher(cast("Bonds", [member]), lambda: False)
+    async with contextlib.aclosing(fetcher.fetch(3)) as responses:
+        assert [entry.index for entry in await anext(responses)] == [3, 4]
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.05):
+                await anext(responses)
+    assert requests == [RepairRequest(3)]
+
+
+@pytest.mark.parametrize("is_participating", [True, False])
+async def test_fetcher_gives_up_early_only_if_peer_participates(
+    monkeypatch: pytest.MonkeyPatch, is_participating: bool
+) -> None:
+    """No peer has the entry. A peer without a log cannot lead, so it is no reason to give up."""
+    monkeypatch.setattr(repair_fetch, "PEER_WAIT", 0.05)
+    monkeypatch.setattr(repair_fetch, "_RESEND_INTERVAL", 0.02)
+
+    class Member:
+        """A bond that delivers its messages to the other side's fetcher."""
+
+        is_terminated = False
+        receiver: RepairFetcher
+        sender: Member
+
+        def send(self, message: RepairRequest | RepairResponse) -> None:
+            self.receiver.on_message(cast("Bond", self.sender), message)
+
+    local, remote = Member(), Member()
+    local.sender, remote.sender = remote, local
+    requester = remote.receiver = RepairFetcher(cast("Bonds", [local]), lambda: False)
+    local.receiver = RepairFetcher(cast("Bonds", [remote]), lambda: is_participating)
+    fetch_task = asyncio.ensure_future(anext(requester.fetch(3)))
+    timeout_task = asyncio.ensure_future(requester.wait_until_timeout())
+    await asyncio.wait([timeout_task], timeout=5.0 if is_participating else 0.3)
+    assert timeout_task.done() == is_participating
+    for task in (fetch_task, timeout_task):
+        task.cancel()
+    await asyncio.wait([fetch_task, timeout_task])
+
+
+def test_corrupt_metadata_cannot_be_marked_faulty(tmp_path: Path) -> None:
+    """Corrupt metadata is reported with index 0, and no peer can restore a lost vote."""
+    store = open_disk(Disk(), tmp_path)
+    assert not open._mark_faulty(Store(store), identity(), CorruptEntry(0, "a vote is lost"))
+    store.close()

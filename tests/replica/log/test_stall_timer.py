@@ -1,0 +1,65 @@
+"""All writes share one timer, and each is given the whole stall timeout."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, cast
+
+from mosaik.consensus import Persist
+from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.ids import Digest
+from mosaik.replica.log.io import WRITE_STALL_TIMEOUT, LogIO, WriteOutcome
+from mosaik.replica.telemetry.activity import Activity
+
+
+class ManualDisk:
+    """An event loop's clock and a log, both of which advance only when the test says so."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.timers: list[tuple[float, Callable[[], None]]] = []
+        self.writes: list[Callable[[WriteOutcome], None]] = []
+
+    def time(self) -> float:
+        return self.now
+
+    def call_at(self, when: float, callback: Callable[..., None], *arguments: object) -> object:
+        self.timers.append((when, partial(callback, *arguments)))
+        return object()
+
+    def write(self, batch: WriteBatch[Any], done: Callable[[WriteOutcome], None]) -> None:
+        self.writes.append(done)
+
+    def run_until(self, timeouts: float) -> None:
+        while self.timers and self.timers[0][0] <= timeouts * WRITE_STALL_TIMEOUT:
+            self.now, callback = self.timers.pop(0)
+            callback()
+        self.now = timeouts * WRITE_STALL_TIMEOUT
+
+
+def test_write_stalls_a_whole_timeout_after_its_own_start() -> None:
+    disk, blocked = ManualDisk(), list[str]()
+    log_io = LogIO(
+        Activity(Digest.hash(b"group")),
+        cast("Any", disk),
+        cast("Any", disk),
+        on_persisted=lambda _: None,
+        on_refused=lambda _: None,
+        free_space=lambda: False,
+        on_blocked=blocked.append,
+        on_slow=lambda _: None,
+        election_timeout=lambda: 2 * WRITE_STALL_TIMEOUT,
+        on_error=lambda _: None,
+    )
+    log_io.write(Persist(1, WriteBatch()))
+    disk.run_until(0.5)
+    disk.writes.pop()(None)
+    log_io.write(Persist(2, WriteBatch()))
+    disk.run_until(1.4)
+    assert (blocked, len(disk.timers)) == ([], 1)
+    disk.run_until(2.6)
+    assert blocked == ["store_stalled"] * 2
+    disk.writes.pop()(None)
+    disk.run_until(4.0)
+    assert (len(blocked), log_io.write_error, disk.timers) == (2, "", [])

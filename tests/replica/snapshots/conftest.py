@@ -1,0 +1,15 @@
+"""The fixture for tests with several members."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.groups.fakes import World
+from tests.replica.snapshots.members import Members
+
+
+@pytest.fixture
+def members(world: World, tmp_path: Path) -> Members:
+    return Members(world, tmp_path)

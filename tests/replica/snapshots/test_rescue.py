@@ -1,0 +1,293 @@
+"""A member saves what it has applied when its log is rolled back, and a recovery continues from there."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import pytest
+
+from mosaik.admin.force_new import outside, plan
+from mosaik.admin.force_new.apply import apply_plan
+from mosaik.admin.force_new.plan import RecoveryPlan, make_plan
+from mosaik.cli import main
+from mosaik.consensus.state.core import Core
+from mosaik.errors import (
+    ConfigError,
+    GroupTerminated,
+    SnapshotUnavailable,
+    StorageMismatch,
+    StorageUnavailable,
+)
+from mosaik.machines import Counter
+from mosaik.replica import lifecycle
+from mosaik.replica.snapshots.inventory import Inventory
+from mosaik.replica.snapshots.rescue import needs_rescue
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from tests.planting import Change, edits, skips
+from tests.replica.log import test_rolled_back
+from tests.replica.log.test_rolled_back import (
+    Cluster,
+    Image,
+    Member,
+    Server,
+    assert_lost,
+    count_to,
+    images,
+)
+from tests.waiting import leave_time, until
+
+cluster = test_rolled_back.cluster
+notice_quickly = test_rolled_back.notice_quickly
+
+
+@pytest.fixture(autouse=True)
+def give_up_repairs_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mosaik.replica.log.repair_fetch.MAX_WAIT", 0.0)
+
+
+def directory(member: Member) -> Path:
+    assert member.node.data_dir is not None
+    return member.node.data_dir
+
+
+async def lose_entries(cluster: Cluster, size: int) -> list[Member]:
+    """Return closed members that had counted to 5, and whose stores went back to 1."""
+    members = await cluster.form(size, has_data_dir=True)
+    old = images(members)
+    await count_to(3, members)
+    await count_to(5, members)
+    await cluster.roll_back(members, old)
+    await assert_lost(members)
+    return members
+
+
+async def lose_only_entries(cluster: Cluster) -> list[Member]:
+    """Like `lose_entries`, but the three members can restart, which a lost hard state would prevent."""
+    with pytest.MonkeyPatch.context() as patch:
+        # New positions would change the hard state once per heartbeat interval.
+        skips(Core.record_position).plant(patch)
+        return await lose_entries(cluster, 3)
+
+
+async def plan_for(members: list[Member]) -> RecoveryPlan:
+    for each in members:
+        await each.group.close()
+    return await asyncio.to_thread(make_plan, [each.url for each in members], rolled_back=True)
+
+
+async def recover(recovery: RecoveryPlan, members: list[Member]) -> list[int]:
+    """Apply a plan, and return what the members count afterwards."""
+    for each in members:
+        assert await asyncio.to_thread(apply_plan, recovery, each.url)
+    for each in members:
+        each.join()
+    for each in members:
+        await each.group.when().online()
+        assert each.hard_state.cluster_id.hex() != recovery.cluster_id
+    return [await each.group.query(Counter.Value()) for each in members]
+
+
+async def test_recovery_continues_from_the_newest_state_of_any_member(cluster: Cluster) -> None:
+    members = await lose_entries(cluster, 3)
+    for each in members[::2]:
+        shutil.rmtree(directory(each) / "snapshots", ignore_errors=True)
+    recovery = await plan_for(members)
+    assert await recover(recovery, members) == [5, 5, 5]
+    assert (recovery.peer, recovery.lost_indexes) == (members[1].node.peer.hex(), None)
+
+
+@pytest.mark.slow
+async def test_saved_state_outlasts_a_restart_on_the_rolled_back_stores(cluster: Cluster) -> None:
+    members = await lose_only_entries(cluster)
+    for each in members:
+        await each.group.close()
+        each.join()
+    await until(lambda: all(each.group._running.opened for each in members))
+    for each in members:
+        await each.group._running.snapshots.wait_for_scan()
+    await leave_time(0.5)
+    assert all([*directory(each).glob("snapshots/*.snap")] for each in members)
+    assert await recover(await plan_for(members), members) == [5, 5, 5]
+
+
+async def test_member_that_is_stopped_while_it_waits_saves_its_state(cluster: Cluster) -> None:
+    member, *_ = members = await cluster.form(has_data_dir=True)
+    old = member.server.image()
+    await count_to(5, members)
+    cluster.hub.isolate(member.node.peer)
+    await member.roll_back(old)
+    assert await recover(await plan_for([member]), [member]) == [5]
+
+
+async def close_during_outage(member: Member, *, is_noticed: bool = True) -> None:
+    def fail(_: Server) -> None:
+        raise StorageUnavailable("the server is down")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Server, "image", fail)
+        if is_noticed:
+            await until(lambda: member.group._running.store_error)
+        await member.group.close()
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+async def test_member_that_is_stopped_during_an_outage_saves_its_state(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_noticed: bool
+) -> None:
+    if not is_noticed:
+        monkeypatch.setattr(lifecycle, "_OWNERSHIP_CHECK_INTERVAL", 1000.0)
+    [member] = members = await cluster.form(1, has_data_dir=True)
+    old = member.server.image()
+    await count_to(5, members)
+    await close_during_outage(member, is_noticed=is_noticed)
+    member.server.fail_over(old)
+    assert await recover(await plan_for(members), members) == [5]
+
+
+async def test_intact_log_leaves_no_saved_state_behind(cluster: Cluster) -> None:
+    def saved() -> list[str]:
+        suffixes = (each.suffix for each in directory(member).rglob("*"))
+        return [each for each in suffixes if each in (".snap", ".backup")]
+
+    [member] = members = await cluster.form(1, has_data_dir=True)
+    await close_during_outage(member)
+    assert saved() == [".snap"]
+    member.join()
+    await count_to(2, members)
+    await until(lambda: not saved())
+    await member.group.close()
+    assert not saved()
+
+
+async def test_saved_state_outlasts_a_failed_read_at_a_restart(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*_: object) -> None:
+        raise SnapshotUnavailable("the server is busy")
+
+    member, *_ = members = await lose_only_entries(cluster)
+    await member.group.close()
+    with monkeypatch.context() as patch:
+        patch.setattr(SnapshotArchive, "_scan", fail)
+        member.join()
+        await until(lambda: member.group._running.opened)
+        snapshots = member.group._running.snapshots
+        await snapshots.wait_for_scan()
+        await snapshots.require_inventory().delete_unused(0)
+    assert (await plan_for(members)).surviving_stores[0].saved_index
+
+
+async def test_plan_names_the_lost_indexes_if_no_state_was_saved(cluster: Cluster) -> None:
+    [member] = members = await lose_entries(cluster, 1)
+    shutil.rmtree(directory(member) / "snapshots")
+    last = member.group.applied
+    assert (await plan_for(members)).lost_indexes == (last - 1, last)
+
+
+async def test_failure_to_save_is_reported_by_the_node_and_by_the_plan(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def fail(*_: object) -> None:
+        raise SnapshotUnavailable("no volume")
+
+    monkeypatch.setattr(SnapshotArchive, "write", fail)
+    [member] = await lose_entries(cluster, 1)
+    last = member.group.applied
+    with pytest.raises(GroupTerminated, match=f"index {last} was NOT saved: no volume"):
+        await member.group.when().online()
+    command = ["recover", "plan", "--rolled-back", member.url, "-o", f"{directory(member)}/plan"]
+    assert await asyncio.to_thread(main, command) == 0
+    assert f"ENTRIES {last - 1} TO {last} ARE LOST" in capsys.readouterr().out
+
+
+async def test_apply_refuses_unless_it_finds_the_state_that_the_plan_saw(cluster: Cluster) -> None:
+    [member] = members = await lose_entries(cluster, 1)
+    informed, before = await plan_for(members), member.server.image().keys()
+    away = directory(member).rename(directory(member).with_name("another host"))
+    blind = await plan_for(members)
+    assert blind.surviving_stores[0].unsearched
+    with pytest.raises(SnapshotUnavailable, match="--snapshots"):
+        await asyncio.to_thread(apply_plan, informed, member.url)
+    away.rename(directory(member))
+    with pytest.raises(StorageMismatch, match="the plan would lose"):
+        await asyncio.to_thread(apply_plan, blind, member.url)
+    assert member.server.image().keys() == before
+
+
+@pytest.mark.slow
+async def test_plan_refuses_a_log_that_went_on_without_the_saved_state(cluster: Cluster) -> None:
+    witness, *others = members = await lose_entries(cluster, 3)
+    for each in others:
+        await each.group.close()
+        shutil.rmtree(directory(each))
+        directory(each).mkdir()
+        each.join()
+    await count_to(2, others)
+    with pytest.raises(ConfigError, match="cannot be merged"):
+        await plan_for(members)
+    assert await recover(await plan_for([witness]), [witness]) == [5]
+
+
+async def test_saved_backup_restores_the_state_of_an_emptied_store(cluster: Cluster) -> None:
+    [member] = members = await cluster.form(1, has_data_dir=True)
+    await count_to(5, members)
+    await member.roll_back(Image())
+    await member.cause()
+    [backup] = directory(member).glob("applied-*.backup")
+    await member.group.close()
+    member.server.fail_over(Image())
+    command = ["log", "restore", str(backup), member.url, "--new-cluster", "--yes"]
+    assert (
+        await asyncio.to_thread(
+            main, [*command, f"--snapshots=file://{directory(member)}/snapshots"]
+        )
+        == 0
+    )
+    member.join()
+    await member.group.when().online()
+    assert await member.group.query(Counter.Value()) == 5
+
+
+NEWEST = test_recovery_continues_from_the_newest_state_of_any_member
+BUGS: dict[str, tuple[Callable[[Cluster], Awaitable[None]], Change]] = {
+    "nothing is saved": (
+        NEWEST,
+        edits(lifecycle.RunningGroup._shut_down, "await self._rescue_state()", "pass"),
+    ),
+    "a stop saves nothing": (
+        test_member_that_is_stopped_while_it_waits_saves_its_state,
+        edits(needs_rescue, "cause is None", "False"),
+    ),
+    "no directory is recorded": (NEWEST, skips(EngineStore.record_data_dir)),
+    "restart deletes the state": (
+        test_saved_state_outlasts_a_restart_on_the_rolled_back_stores,
+        edits(Inventory.delete_unused, ", *self._ahead", ""),
+    ),
+    "watermark is ignored": (
+        test_plan_names_the_lost_indexes_if_no_state_was_saved,
+        edits(outside.read_mark, "max(marks, default=None)", "None"),
+    ),
+    "newer state is discarded": (
+        test_apply_refuses_unless_it_finds_the_state_that_the_plan_saw,
+        edits(apply_plan, "is_newer and not recorded.problem", "False"),
+    ),
+    "later term wins": (
+        test_plan_refuses_a_log_that_went_on_without_the_saved_state,
+        skips(plan._require_applied_kept),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+async def test_planted_bug_is_detected(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    scenario, change = BUGS[name]
+    change.plant(monkeypatch)
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        await scenario(cluster)

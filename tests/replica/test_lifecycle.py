@@ -1,0 +1,398 @@
+"""How a group ends or recovers: after bugs, machine errors, store failures and concurrent closes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from mosaik.consensus import step
+from mosaik.errors import (
+    ApplyError,
+    GroupTerminated,
+    InternalError,
+    Offline,
+    OutcomeUnknown,
+    StorageFull,
+    StoragePoisoned,
+    StorageUnavailable,
+)
+from mosaik.machines import ApplyContext, Counter
+from mosaik.primitives.position import Cursor
+from mosaik.replica.apply import applier
+from mosaik.replica.bonds.bond import BondTable
+from mosaik.replica.driver import Driver
+from mosaik.replica.log.open import OpenedLog
+from mosaik.replica.requests.outcomes import InFlight
+from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.groups.test_group import CounterGroup, close_all, join
+from tests.replica.log.test_storage_faults import Fault, formed
+from tests.waiting import turns, until
+
+
+@pytest.mark.parametrize("where", ["in the core", "in the driver"])
+async def test_internal_error_ends_group_at_once(
+    world: World, monkeypatch: pytest.MonkeyPatch, where: str
+) -> None:
+    """A core that stopped halfway through a step must not step again or keep leading."""
+    node = await world.node()
+    group = join(node)
+    await group.when().online()
+
+    def broken(*_: Any) -> None:
+        raise IndexError("planted by the test")
+
+    ended = group.when().committed().advanced()
+    if where == "in the core":
+        monkeypatch.setattr(step, "_run_timers", broken)
+    else:
+        monkeypatch.setattr(BondTable, "send", broken)
+        monkeypatch.setattr(Driver, "_perform_effects", broken)
+    with pytest.raises(GroupTerminated) as error:  # Not `Offline`: the command may have been sent.
+        await group.execute(Counter.Increment(1))
+    assert isinstance(error.value.__cause__, InternalError)
+    with pytest.raises(GroupTerminated):
+        await ended
+    assert not group.is_leader
+    await group.close()
+
+
+async def test_group_that_ends_during_backoff_does_not_reopen_store(
+    world: World,
+) -> None:
+    group = join(await world.node())
+    await group.when().online()
+    running = group._running
+    running._on_storage_error(StoragePoisoned("planted by the test"))
+    await until(lambda: running.opened is None)
+    running._on_fatal(InternalError("planted by the test"))
+    await asyncio.wait([running.task], timeout=5)
+    assert running.task.done()
+
+
+def test_keyboard_interrupt_during_step_ends_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ctrl-C arrives between a step and its write. The loop then runs again, as in a notebook."""
+    loop = asyncio.new_event_loop()
+    world = World()
+
+    def interrupted(*_: Any) -> None:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    async def begin() -> CounterGroup:
+        group = join(await world.node())
+        await group.when().online()
+        return group
+
+    async def submit(group: CounterGroup) -> None:
+        await group.execute(Counter.Increment(1))
+
+    group = loop.run_until_complete(begin())
+    monkeypatch.setattr(Driver, "_perform_effects", interrupted)
+    pending = loop.create_task(submit(group))
+    with pytest.raises(KeyboardInterrupt):
+        loop.run_until_complete(pending)
+    with pytest.raises(GroupTerminated) as error:
+        loop.run_until_complete(submit(group))
+    assert isinstance(error.value.__cause__, InternalError)
+    loop.run_until_complete(world.close())
+    assert isinstance(pending.exception(), GroupTerminated)
+    loop.close()
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("origin", ["mosaik", "machine", "machine cancelled"])
+@pytest.mark.parametrize("replayed", [False, True])
+async def test_error_in_later_apply_turn_ends_group(
+    world: World, monkeypatch: pytest.MonkeyPatch, origin: str, replayed: bool
+) -> None:
+    """Later turns, and turns after a read from the store, are guarded like the first."""
+    monkeypatch.setattr(applier, "SLICE", 0.0)
+    node, store = await world.node(), FakeStore()
+    group = join(node, store, fast(bootstrap_expect=1))
+    await group.when().online()
+    if replayed:
+        await group.execute_many([Counter.Increment(1)] * 900)
+        await group.close()
+    once: list[int] = []
+    landed, apply = InFlight.on_applied, Counter.apply
+
+    def mosaik_bug(in_flight: InFlight, first: int, term: int, results: Sequence[Any]) -> None:
+        if first > 500 and not once:
+            once.append(first)
+            raise IndexError("planted by the test")
+        landed(in_flight, first, term, results)
+
+    def machine_bug(machine: Counter, command: Any, context: ApplyContext) -> int:
+        if context.cursor.index > 500:
+            raise (asyncio.CancelledError if "cancelled" in origin else IndexError)(
+                "planted by the test"
+            )
+        return apply(machine, command, context)
+
+    if origin == "mosaik":
+        monkeypatch.setattr(InFlight, "on_applied", mosaik_bug)
+    else:
+        monkeypatch.setattr(Counter, "apply", machine_bug)
+    if replayed:
+        group = join(node, store, fast(bootstrap_expect=1))
+    waiting = group.when().committed().reaches(10_000)
+
+    async def use() -> None:
+        if not replayed:
+            await group.execute_many([Counter.Increment(1)] * 900)
+        await waiting
+
+    with pytest.raises(GroupTerminated) as error:
+        await asyncio.wait_for(use(), 5)
+    assert isinstance(error.value.__cause__, InternalError if origin == "mosaik" else ApplyError)
+    with pytest.raises(GroupTerminated):
+        await waiting
+    await group.close()
+
+
+async def test_machine_error_is_reported_before_store_has_closed(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Callers must not be told to retry while the store is still closing."""
+    node, store = await world.node(), FakeStore()
+    group = join(node, store, fast(bootstrap_expect=1))
+    await group.when().online()
+    await group.execute(Counter.Increment(1))
+    await group.close()
+
+    failed, closed, close = asyncio.Event(), asyncio.Event(), OpenedLog.close
+
+    def fails(machine: Counter, command: Any, context: ApplyContext) -> int:
+        failed.set()
+        raise IndexError("planted by the test")
+
+    async def close_late(opened: OpenedLog) -> None:
+        await closed.wait()
+        await close(opened)
+
+    monkeypatch.setattr(Counter, "apply", fails)
+    monkeypatch.setattr(OpenedLog, "close", close_late)
+    group = join(node, store, fast(bootstrap_expect=1))
+    await failed.wait()
+
+    async def submit() -> None:
+        await group.execute(Counter.Increment(1))
+
+    submission = asyncio.create_task(submit())
+    await asyncio.wait([submission], timeout=5)
+    closed.set()
+    with pytest.raises(GroupTerminated) as error:
+        await submission
+    assert isinstance(error.value.__cause__, ApplyError)
+    await group.close()
+
+
+async def test_leave_raises_when_log_cannot_be_deleted(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, _, groups = await formed(world)
+
+    async def full(_: OpenedLog) -> None:
+        raise StorageFull("planted by the test")
+
+    monkeypatch.setattr(OpenedLog, "delete", full)
+    leaving = next(group for group in groups if not group.is_leader)
+    with pytest.raises(StorageUnavailable, match="mosaik log reset") as error:
+        await leaving.leave()
+    assert isinstance(error.value.__cause__, StorageFull)
+    await close_all(groups)
+
+
+async def test_leave_interrupted_by_store_failure_is_outcome_unknown(world: World) -> None:
+    _, stores, groups = await formed(world)
+    other = next(i for i, group in enumerate(groups) if not group.is_leader)
+    stores[other].gate.clear()
+    asked = asyncio.ensure_future(groups[other].leave())
+    await turns()
+    Fault(stores[other], StoragePoisoned)
+    stores[other].fail = lambda batch: StoragePoisoned("planted by the test")
+    groups[other]._running.release_store(StoragePoisoned("planted"))
+    stores[other].gate.set()
+    with pytest.raises(OutcomeUnknown, match="it may still happen"):
+        await asked
+    stores[other].fail = lambda batch: None
+    await close_all(groups)
+
+
+async def test_machine_error_stays_cause_when_closing_store_fails(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If the store's error counted as the cause, the store would be reopened."""
+    closed: list[OpenedLog] = []
+    close = OpenedLog.close
+
+    async def failing(opened: OpenedLog) -> None:
+        await close(opened)
+        closed.append(opened)
+        raise StorageFull("no space for the watermark")
+
+    monkeypatch.setattr(OpenedLog, "close", failing)
+
+    class Bad(Counter):
+        def apply(self, command: Any, context: Any) -> Any:
+            raise ValueError("bad luck")
+
+    node = await world.node()
+    stage = node.groups.with_key(KEY).with_state_machine(Bad())
+    group = stage.with_log_storage(FakeStore()).with_consensus_config(fast()).join()
+    await group.when().online()
+    with pytest.raises(GroupTerminated, match="bad luck"):
+        await group.execute(Counter.Increment(1))
+    await asyncio.wait_for(group.close(), 5)
+    assert len(closed) == 1
+
+
+@pytest.mark.slow
+async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> None:
+    node = await world.node()
+    store = FakeStore()
+    group = join(node, store, fast(forward_timeout=0.3))
+    await group.when().online()
+    full = Fault(store, StorageFull, times=1_000_000)
+    taken = group.execute(Counter.Increment(1))
+    await full.hit.wait()
+    await group.when().offline()
+    with pytest.raises(OutcomeUnknown, match="this node's store cannot be written"):
+        await taken
+    with pytest.raises(Offline, match="this node's store cannot be written: planted by the test"):
+        await group.execute(Counter.Increment(1), timeout=0.5)
+    full.left = 0
+    await group.when().online()
+    assert (await group.execute(Counter.Increment(1))).result == 2  # The unknown one was applied.
+    await group.close()
+
+
+@pytest.mark.slow
+async def test_quorum_restored_resolves_after_store_was_reopened(
+    world: World,
+) -> None:
+    nodes, _, groups = await formed(world)
+    cut = next(i for i, group in enumerate(groups) if not group.is_leader)
+    for i, node in enumerate(nodes):
+        if i != cut:
+            world.hub.separate(nodes[cut].peer, node.peer)
+    await groups[cut].when().quorum_lost()
+    groups[cut]._running._on_storage_error(StoragePoisoned("planted by the test"))
+    world.hub.heal()
+    await groups[cut].when().online()
+    await groups[cut].when().quorum_restored()
+    await close_all(groups)
+
+
+async def test_join_while_last_handle_closes_starts_new_run(world: World) -> None:
+    nodes, stores, groups = await formed(world)
+    leader = next(i for i, group in enumerate(groups) if group.is_leader)
+    closing = asyncio.ensure_future(groups[leader].close())
+    await turns()
+    second = join(nodes[leader], stores[leader], fast(bootstrap_expect=3))
+    await closing
+    groups[leader] = second
+    await second.when().online()
+    assert (await second.execute(Counter.Increment(1))).result == 1
+    await close_all(groups)
+
+
+async def test_rejoin_resets_machine_before_replay(world: World) -> None:
+    """Each run replays the whole log into a machine that still holds the previous run's state."""
+    node, counter = await world.node(), Counter()
+    counter.apply(Counter.Increment(100), ApplyContext(Cursor(), 0, b""))  # Before any join.
+    stage = node.groups.with_key(KEY).with_state_machine(counter).with_log_storage(FakeStore())
+    builder = stage.with_consensus_config(fast(bootstrap_expect=1))
+    for expected in (5, 10, 15):
+        async with builder.join() as group:
+            await group.when().online()
+            assert (await group.execute(Counter.Increment(5))).result == expected
+
+
+async def test_error_in_reset_ends_group_and_names_machine(world: World) -> None:
+    class Stubborn(Counter):
+        def reset(self) -> None:
+            raise LookupError("planted by the test")
+
+    stage = (await world.node()).groups.with_key(KEY).with_state_machine(Stubborn())
+    async with stage.with_log_storage(FakeStore()).join() as group:
+        with pytest.raises(GroupTerminated, match=r"Stubborn raised LookupError in reset\(\)"):
+            await group.when().online()
+
+
+async def test_second_close_waits_for_end_after_first_was_cancelled(world: World) -> None:
+    _, stores, groups = await formed(world)
+    leader = next(i for i, group in enumerate(groups) if group.is_leader)
+    stores[leader].gate.clear()
+    pending = groups[leader].feed(Counter.Increment(1))
+    first = asyncio.ensure_future(groups[leader].close())
+    await turns()
+    first.cancel()
+    await asyncio.wait([first])
+    second = asyncio.ensure_future(groups[leader].close())
+    await turns(10)
+    assert not second.done(), "the store is still open"
+    stores[leader].gate.set()
+    await second
+    assert groups[leader]._running.task.done()
+    await asyncio.gather(pending, return_exceptions=True)
+    await close_all(groups)
+
+
+@pytest.mark.slow
+async def test_leave_that_timed_out_ends_group_when_removal_commits(world: World) -> None:
+    nodes, stores, groups = await formed(world)
+    leaving = next(i for i, group in enumerate(groups) if not group.is_leader)
+    group = groups[leaving]
+    world.hub.isolate(nodes[leaving].peer)
+    with pytest.raises(OutcomeUnknown, match="leave: no reply"):
+        await group.leave()
+    world.hub.heal()
+
+    async def repeat() -> None:
+        while True:  # A held command may be applied before the removal.
+            await group.execute(Counter.Increment(1), timeout=10)
+
+    with pytest.raises(GroupTerminated, match="the node left it"):
+        await asyncio.wait_for(repeat(), 10)
+    await group.close()
+    assert stores[leaving].deletions == 1
+    await close_all(groups)
+
+
+async def test_driver_stops_before_log_is_deleted(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A write to the deleted log could fail a transaction that another group shares."""
+    running: list[bool] = []
+    delete = OpenedLog.delete
+
+    async def watched(opened: OpenedLog) -> None:
+        running.append(group._running.port.core is not None)
+        await delete(opened)
+
+    monkeypatch.setattr(OpenedLog, "delete", watched)
+    group = join(await world.node())
+    await group.when().online()
+    await group.leave(end_cluster=True)
+    assert running == [False]
+
+
+@pytest.mark.slow
+async def test_pending_remove_and_leave_fail_when_group_closes(world: World) -> None:
+    nodes, _, groups = await formed(world)
+    world.hub.isolate(nodes[0].peer)
+    requests = groups[0]._requests
+    removal = asyncio.ensure_future(groups[0].remove(nodes[1].peer))
+    await until(lambda: bool(requests._reads._batches))
+    leaving = asyncio.ensure_future(groups[0].leave())
+    await until(lambda: bool(requests._changes))
+    await groups[0].close()
+    for asked in (removal, leaving):
+        with pytest.raises(GroupTerminated):
+            await asked
+    world.hub.heal()
+    await close_all(groups[1:])

@@ -1,0 +1,179 @@
+"""Which removed members the log remembers, and how they get off the list."""
+
+import pytest
+
+from mosaik.errors import UnknownMember
+from mosaik.primitives.hard_state import SnapshotMetadata
+from mosaik.primitives.membership import Configuration, Member, Replica, Role
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.sessions import purge_state
+from mosaik.replica.sessions.purge_state import (
+    MAX_FORMER,
+    Begin,
+    Finish,
+    Forget,
+    PurgeState,
+    TurnOutcome,
+)
+from mosaik.services.purge.member import Purger
+from mosaik.services.purge.progress import report_purge
+from tests.planting import edits, skips
+from tests.replica.snapshots.harness import ONE as INCREMENT
+from tests.replica.snapshots.test_resume import Durable
+from tests.services.purge.nodes import Nodes
+from tests.services.purge.people import MARK, holders
+
+
+def member(number: int, store: int = 0, *, volatile: bool = False) -> Member:
+    replica = Replica(number.to_bytes(32), store.to_bytes(16), 0)
+    return Member(replica, Role.LEARNER, observer=True, volatile=volatile)
+
+
+def change(state: PurgeState, old: list[Member], new: list[Member]) -> PurgeState:
+    configs = (1, Configuration(tuple(old))), (2, Configuration(tuple(new)))
+    return state.after_configuration(SnapshotMetadata(configs=configs))
+
+
+ONE, TWO = member(1), member(2)
+REMOVED = change(PurgeState(), [ONE, TWO], [ONE])
+
+
+def test_removal_lists_a_durable_member_for_every_later_purge() -> None:
+    assert REMOVED.after(Begin(), 3).after(Begin(), 4).former == (TWO.replica,)
+
+
+def test_removal_does_not_list_a_member_in_memory() -> None:
+    assert not change(PurgeState(), [ONE, member(2, volatile=True)], [ONE]).former
+
+
+def test_forced_cluster_lists_the_old_members_of_other_nodes() -> None:
+    assert change(PurgeState(), [ONE, TWO], [member(1, store=7)]).former == (TWO.replica,)
+
+
+@pytest.mark.parametrize("store", [0, 7], ids=["same store", "new store"])
+def test_node_that_returns_is_listed_again_only_by_its_next_removal(store: int) -> None:
+    returned = member(2, store)
+    state = change(REMOVED, [ONE], [ONE, returned])
+    assert not state.former
+    assert change(state, [ONE, returned], [ONE]).former == (returned.replica,)
+
+
+def test_node_that_returns_in_memory_stays_listed_until_it_has_no_leftovers() -> None:
+    returned = member(2, store=7, volatile=True)
+    state = change(REMOVED, [ONE], [ONE, returned]).after(Begin(), 3)
+    assert state.after(Finish(3, TurnOutcome(returned.replica, leftovers=("old",))), 4).former
+    assert not state.after(Finish(3, TurnOutcome(returned.replica)), 4).former
+
+
+def test_member_that_is_removed_after_its_turn_is_done_only_for_that_purge() -> None:
+    state = PurgeState().after(Begin(), 3).after(Finish(3, TurnOutcome(TWO.replica)), 4)
+    state = change(state, [ONE, TWO], [ONE])
+    assert state.outcome_of(TWO.replica)
+    assert not state.after(Begin(), 9).outcome_of(TWO.replica)
+
+
+def test_overflow_is_counted_and_a_repeated_write_off_spares_later_ones() -> None:
+    state = PurgeState()
+    for number in range(2, MAX_FORMER + 4):
+        state = change(state, [ONE, member(number)], [ONE])
+    assert (len(state.former), state.unlisted) == (MAX_FORMER, 2)
+    state = change(state.after(Forget(unlisted=2), 5), [ONE, member(999)], [ONE])
+    assert state.after(Forget(unlisted=2), 6).unlisted == 1
+
+
+async def start_with_learner(nodes: Nodes) -> None:
+    nodes.settings = {"max_voters": 1}
+    await nodes.start("lmdb")
+    await nodes.start("sqlite")
+    await nodes.store_and_delete()
+
+
+@pytest.mark.slow
+async def test_unlisted_member_fails_the_purge_until_it_is_written_off(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(purge_state, "MAX_FORMER", 1)
+    await start_with_learner(nodes)
+    await nodes.start("rocksdb")
+    group, peers = nodes.groups["lmdb"], [nodes.networks[it].peer for it in ("sqlite", "rocksdb")]
+    for name, peer in zip(("sqlite", "rocksdb"), peers, strict=True):
+        await nodes.stop(name)
+        await group.remove(peer)
+    async with nodes.operator() as operator:
+        with pytest.raises(UnknownMember, match=f"the former members are {peers[1].short}"):
+            await operator.forget(nodes.networks["lmdb"].peer)
+        assert await operator.forget(peers[1].short) == peers[1]
+        report = await operator.purge()
+        assert (report.is_complete, report.outstanding, report.unlisted) == (False, (), 1)
+        assert "`mosaik member forget unlisted`" in report.obstacles[0]
+        await operator.forget("unlisted")
+        assert (await operator.purge_status()).is_complete
+
+
+@pytest.mark.slow
+async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await start_with_learner(nodes)
+    group, peer = nodes.groups["lmdb"], nodes.networks["sqlite"].peer
+    await nodes.stop("sqlite")
+    await group.purge()
+    skips(Applier.advance).plant(monkeypatch)
+    await group.remove(peer)
+    assert not group._running.purger.state.former
+    assert (await report_purge(group._running)).outstanding == (peer.hex(),)
+
+
+@pytest.mark.slow
+async def test_machine_that_resumes_without_a_replay_knows_the_former_members(nodes: Nodes) -> None:
+    nodes.settings = {"max_voters": 1}
+    group = await nodes.start("lmdb", machine=Durable)
+    await nodes.start("sqlite", machine=Durable)
+    peer = nodes.networks["sqlite"].peer
+    await nodes.stop("sqlite")
+    await group.remove(peer)
+    await group.execute(INCREMENT)
+    await nodes.stop("lmdb")
+    machine = group._running.machine.restarted()
+    group = await nodes.start("lmdb", machine=lambda: machine)
+    assert not machine.calls
+    assert [each.peer for each in group._running.purger.state.former] == [peer]
+
+
+async def check_leave(nodes: Nodes) -> None:
+    await start_with_learner(nodes)
+    await nodes.groups["sqlite"].leave()
+    assert (await nodes.groups["lmdb"].purge()).is_complete
+    assert not holders(nodes.directory), "the member has left the mark behind"
+
+
+async def test_member_that_leaves_erases_its_files_and_is_not_listed(nodes: Nodes) -> None:
+    await check_leave(nodes)
+
+
+@pytest.mark.slow
+async def test_search_finds_mark_if_a_leaving_member_keeps_its_free_space(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(Purger.erase_after_leaving, "partial(erase_free_space, opened.store)", "bool").plant(
+        monkeypatch
+    )
+    with pytest.raises(AssertionError, match="left the mark behind"):
+        await check_leave(nodes)
+
+
+@pytest.mark.slow
+async def test_member_that_leaves_with_a_leftover_stays_listed(nodes: Nodes) -> None:
+    await start_with_learner(nodes)
+    (nodes.directory / "sqlite" / "export.jsonl").write_text(MARK)
+    await nodes.groups["sqlite"].leave()
+    report = await nodes.groups["lmdb"].purge()
+    assert report.outstanding == (nodes.networks["sqlite"].peer.hex(),)
+
+
+async def test_member_in_memory_keeps_no_snapshot_on_disk(nodes: Nodes) -> None:
+    """No purge would wait for it after its removal."""
+    nodes.snapshots_url = (nodes.directory / "volume").as_uri()
+    await nodes.start("memory")
+    await nodes.store_and_delete()
+    assert not holders(nodes.directory)

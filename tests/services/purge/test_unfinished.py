@@ -1,0 +1,241 @@
+"""Unfinished work drops what it keeps of deleted rows, and fails the purge with a remedy."""
+
+import asyncio
+from contextlib import suppress
+from inspect import unwrap
+from itertools import combinations
+from math import inf
+from typing import Any, Final
+
+import pytest
+
+from mosaik.cli.cluster.purge import purge as purge_command
+from mosaik.machines.machine.declarations.schedule import TIMER_TRACES
+from mosaik.machines.machine.replication import unfinished
+from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Rows
+from mosaik.machines.machine.sweeps import trimming
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.services.operations.timers import list_sweeps
+from mosaik.services.purge.unfinished import wait_for_sweeps
+from mosaik.services.server import operations
+from mosaik.testing import MachineHarness
+from tests.planting import edits, returns, skips
+from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
+from tests.services.purge.nodes import Nodes
+from tests.services.purge.people import MARK, holders
+from tests.waiting import until
+
+
+def rows_of(harness: Any) -> Rows:
+    rows: Rows = harness._runner.rows
+    return rows
+
+
+def state_after_erasing(harness: Any) -> bytes:
+    for command in unfinished.erasing_commands(rows_of(harness)):
+        harness.execute(command)
+    return b"".join(rows_of(harness).snapshot())
+
+
+def backfill_drops_deleted_bounds_and_visits_the_same_rows() -> None:
+    keys = [f"{letter} {MARK}" for letter in "abcd"]
+    for deleted in (each for count in (1, 2, 3) for each in combinations(keys[1:], count)):
+        harness = MachineHarness(Accounts)
+        harness.execute(Accounts.put(keys))
+        harness.execute(Accounts.count(start=keys[1]))
+        harness.run_backfills(rows=2)
+        harness.execute(Accounts.erase([*deleted]))
+        state = state_after_erasing(harness)
+        assert not [key for key in deleted if key.encode() in state]
+        harness.execute(Accounts.put(["az"]))
+        harness.run_backfills()
+        visits = {key: row.visits for key, row in harness.machine.rows.items()}
+        assert visits == {key: int(key > "b") for key in (*keys, "az") if key not in deleted}
+
+
+def stopped_backfill_drops_its_fault() -> None:
+    harness = MachineHarness(Accounts)
+    harness.execute(Accounts.put([f"{MARK}!", "z"]))
+    harness.execute(Accounts.count())
+    with suppress(ValueError):
+        harness.run_backfills()
+    harness.execute(Accounts.erase([f"{MARK}!"]))
+    assert MARK.encode() not in state_after_erasing(harness)
+
+
+def task_that_will_run_again_drops_its_error() -> None:
+    harness = MachineHarness(Accounts)
+    harness.execute(Accounts.welcome(""))
+    with suppress(LookupError):
+        harness.run_tasks()
+    assert MARK.encode() not in state_after_erasing(harness)
+    assert [it.error for it in harness.tasks.list()] == ["LookupError: (erased by a purge)"]
+    assert not unfinished.erasing_commands(rows_of(harness))
+
+
+def trace_without_timer_is_dropped() -> None:
+    harness = MachineHarness(Accounts)
+    rows = rows_of(harness).fork()
+    rows.apply([(DEFINE, TIMER_TRACES, SORTED, None), (PUT, TIMER_TRACES, b"\0", MARK, b"\0x")])
+    commands: list[Any] = unfinished.erasing_commands(rows)
+    for command in commands:
+        rows.apply(command.changes(rows, 0))
+    assert MARK.encode() not in b"".join(rows.snapshot())
+
+
+RULES: Final[dict[Any, Any]] = {
+    backfill_drops_deleted_bounds_and_visits_the_same_rows: edits(
+        trimming._within_rows, "source, sweep.start, cursor", 'source, b"", cursor'
+    ),
+    stopped_backfill_drops_its_fault: edits(trimming._trim_sweep, ', fault=""', ""),
+    task_that_will_run_again_drops_its_error: skips(lifecycle.erase_error),
+    trace_without_timer_is_dropped: returns(trimming.is_stale_trace, False),
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_rule_holds(rule: Any) -> None:
+    rule()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", RULES)
+def test_rule_fails_with_planted_bug(rule: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    RULES[rule].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        rule()
+
+
+@pytest.mark.slow
+def test_backfill_keeps_deleted_bounds_with_planted_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+    edits(trimming._trim_sweep, "source is None", "True").plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        backfill_drops_deleted_bounds_and_visits_the_same_rows()
+
+
+@pytest.mark.slow
+async def test_stopped_index_build_drops_its_cursor_and_then_builds_a_whole_index(
+    nodes: Nodes,
+) -> None:
+    group = await stop_index_build_at_mark(nodes)
+    (obstacle,) = (await group.purge()).obstacles
+    assert "by_login is stopped; correct the rows" in obstacle
+    assert not holders(nodes.directory)
+    await group.execute(Accounts.put(["b", "twin"]))
+    await until(lambda: not list_sweeps(group._running), 60)
+    assert group._running.host.kind._runner.rows.collections["by_login"].count == 602
+    assert (await group.purge()).is_complete
+
+
+@pytest.mark.slow
+async def test_stopped_index_build_keeps_its_cursor_with_planted_bug(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(trimming._within_rows, "replace(sweep, cursor=cursor)", "sweep").plant(monkeypatch)
+    group = await stop_index_build_at_mark(nodes)
+    assert not (await group.purge()).is_complete
+    assert holders(nodes.directory)
+
+
+async def purge_in_task(nodes: Nodes, group: Any) -> bool:
+    await group.execute(Accounts.night_falls())
+    while (tasks := await group.tasks.list()) and not tasks[0].error:
+        await asyncio.sleep(0.05)
+    return not tasks
+
+
+async def purge_as_operator(nodes: Nodes, group: Any) -> bool:
+    async with nodes.operator() as operator:
+        await operator.status()
+        await group.execute(Accounts.expire())
+        return (await operator.purge()).is_complete
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("purge", "has_bug"),
+    [(purge_in_task, False), (purge_as_operator, False), (purge_in_task, True)],
+)
+async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
+    nodes: Nodes, purge: Any, has_bug: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if has_bug:
+        edits(wait_for_sweeps, "clock() < deadline", "False").plant(monkeypatch)
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.fill())
+    assert await purge(nodes, group) != has_bug
+    assert has_bug or not holders(nodes.directory)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("progress", "looks"),
+    [([5, 9, 20, 0, 7], 4), ([5] * 100, 12)],
+    ids=["a later one has the same name", "it does not advance"],
+)
+async def test_wait_for_sweeps_is_bounded(
+    progress: list[int], looks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.services.purge.unfinished._POLL", 1.0)
+    left = [*progress]
+
+    async def ask() -> list[SweepReport]:
+        return [SweepReport(kind="backfill", name="drop", done=left.pop(0), total=30)]
+
+    await wait_for_sweeps(ask)
+    assert 1 < len(progress) - len(left) <= looks
+
+
+@pytest.mark.slow
+async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(nodes: Nodes) -> None:
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.welcome(MARK))
+    await group.execute(Accounts.remind(MARK))
+    while not (await group.tasks.list(state="failed") and (await group.timers.list())[0].failures):
+        await asyncio.sleep(0.05)
+    of_task, of_timer = (await group.purge()).obstacles
+    assert "`mosaik task cancel --function greet --failed`" in of_task
+    assert "failing timers of erase (1)" in of_timer
+    assert holders(nodes.directory)
+    await group.tasks.cancel(function="greet", state="failed")
+    await group.timers.cancel("reminder")
+    assert (await group.purge()).is_complete
+    assert not holders(nodes.directory)
+
+
+@pytest.mark.slow
+async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_file(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.fill())
+    port = group._running.port
+
+    def while_closed(running: Any) -> None:
+        monkeypatch.undo()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(port, "view", None)
+            patch.setattr(port, "is_reopen_planned", True)
+            operations._require_quorum(running)
+
+    async with nodes.operator() as operator:
+        monkeypatch.setattr(operations, "_require_quorum", while_closed)
+        assert await operator.tasks.list() == []
+
+
+@pytest.mark.slow
+async def test_command_says_that_it_waits_for_a_backfill(
+    nodes: Nodes, capsys: pytest.CaptureFixture[str]
+) -> None:
+    group = await nodes.start("sqlite", machine=Accounts)
+    await group.execute(Accounts.fill())
+    pace = group._running.host.kind._runner.pace
+    pace.rows = 0
+    await group.execute(Accounts.expire())
+    callback: Any = purge_command.callback
+    async with nodes.operator() as operator:
+        purging = asyncio.create_task(unwrap(callback)(operator, False, False, True, False))
+        await until(lambda: "waiting for the backfill drop" in capsys.readouterr().err, 5)
+        pace.rows = inf
+        assert await purging == 0

@@ -1,0 +1,88 @@
+"""What the status says of the members' tickets, before and after their end."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AsyncExitStack
+from unittest.mock import patch
+
+import pytest
+
+from mosaik.errors import Offline
+from mosaik.machines import NoOp
+from mosaik.monitoring.metrics import _time_left
+from mosaik.replica.telemetry.expiries import Expiries
+from mosaik.services.server.operations import _require_quorum
+from mosaik.services.status import build_report
+from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
+from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.waiting import until
+
+ISSUER = Es256SigningKey.random()
+VALIDATOR = Jwt.key_set("issuer", ISSUER.verifying_key())
+
+
+def issue(node: FakeNode, seconds: int, now: float | None = None) -> None:
+    node.revise(tickets=(JwtTicketBuilder(ISSUER).expires_in(seconds).build(node.peer, now),))
+
+
+async def test_ticket_is_announced_and_then_named_as_the_only_cause(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = [await world.node() for _ in range(3)]
+    for node, seconds in zip(nodes, (1000, 1000, 100_000), strict=True):
+        issue(node, seconds)
+    async with AsyncExitStack() as stack:
+        groups = [
+            await stack.enter_async_context(
+                node.groups.with_key(KEY)
+                .with_state_machine(NoOp())
+                .with_log_storage(FakeStore())
+                .require_ticket(VALIDATOR)
+                .with_consensus_config(fast(bootstrap_expect=3))
+                .join()
+            )
+            for node in nodes
+        ]
+
+        def remedies(number: int) -> dict[str, str]:
+            return {
+                each.code: each.remedy for each in build_report(groups[number]._running).problems
+            }
+
+        for group in groups:
+            await group.when().voter()
+        assert "ticket_expiring" not in remedies(0)
+        wall_clock, skipped = time.time, 810
+        stack.enter_context(patch.object(time, "time", lambda: wall_clock() + skipped))
+        await until(lambda: "ticket_expiring" in remedies(0) and "ticket_expiring" in remedies(2))
+        assert 0 < _time_left(build_report(groups[0]._running), "ticket") < 200
+        skipped += 200
+        for group in groups:
+            group._running.mesh.reconcile()
+        await until(lambda: "no_quorum" in remedies(0) and not len(groups[2].bonds()))
+        assert "mosaik recover" in remedies(2)["no_quorum"], "the others may be down"
+        monkeypatch.setattr(nodes[2], "neighbours", lambda: [each.peer for each in nodes[:2]])
+        for number, code in [(0, "ticket_expired"), (2, "member_ticket_expired")]:
+            found = remedies(number)
+            assert code in found
+            assert "member_unreachable" not in found
+            assert found["no_quorum"] == "Renew the expired tickets."
+            with pytest.raises(Offline, match="Renew the expired tickets of"):
+                _require_quorum(groups[number]._running)
+        for group in groups[:2]:
+            await group.when().quorum_lost()
+            events = build_report(group._running).events
+            lost = [each.message for each in events if each.message.startswith("quorum lost")]
+            assert "Renew the expired tickets of" in lost[-1]
+            assert "recover" not in lost[-1]
+        issue(nodes[0], 1000)
+        assert "ticket_expired" not in remedies(0)
+
+
+async def test_ticket_that_expired_before_the_start_has_its_end_date(world: World) -> None:
+    node = await world.node()
+    issue(node, 1000, now=5000)
+    found = Expiries().ticket([VALIDATOR], node.entry().entry, time.time())
+    assert found is not None
+    assert (found.warns_at, found.expires_at) == (5800, 6000)
