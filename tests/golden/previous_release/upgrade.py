@@ -46,7 +46,8 @@ async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
         # No old member is left, but the old client is.
         for node in deployment.cluster:
             await deployment.replace(node, new)
-        await deployment.wait_for_protocol(new.protocols.highest)
+        if new.protocols.highest > old.protocols.highest:
+            await deployment.wait_for_protocol(new.protocols.highest)
         await deployment.serve(leader=second)
 
         # Once a newer version is recorded, a release may drop the old one. Then it is too late to go back.
