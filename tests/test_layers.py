@@ -46,3 +46,4 @@ def test_group_with_a_state_machine_loads_only_what_it_needs(tmp_path: Path) -> 
     own = {name.removeprefix("mosaik.") for name in loaded if name.startswith("mosaik.")}
     above_core = {name for name in own if name.partition(".")[0] not in BASE | CORE}
     assert above_core == {"network", "machines", "machines.counter", "machines.map"}
+    assert own.isdisjoint({"services.backup.shipping", "services.backup.bucket"})

@@ -48,7 +48,11 @@ R = TypeVar("R")
 
 
 class Joiner(Protocol):
-    """The object that runs groups on this node; see `Groups`."""
+    """The object that runs groups on this node: `Groups`.
+
+    It is a protocol because the chain of calls is a circle: `Groups` returns the first stage, and the last
+    stage asks `Groups` to join.
+    """
 
     def join(
         self,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterator, Sequence, Sized
+from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -27,15 +27,18 @@ from mosaik.replica.bonds.wire import PROTOCOL
 from mosaik.replica.identity.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.replica.identity.key import GroupKey
 from mosaik.replica.identity.key_uses import KeyUse
-from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.lifecycle import RunningGroup, SharedParts
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.log.storage_choice import StorageChoice
 from mosaik.replica.node import HostNode
+from mosaik.replica.service import Service
 from mosaik.replica.sessions.keys.result_budget import ResultBudget
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.replica.telemetry.limits import LimitReport, NodeLimits
 from mosaik.services.backup.online import stream_groups
+from mosaik.services.backup.service import SHIPPER, prepare_shipper
 from mosaik.services.leadership import LeaderMover
+from mosaik.services.purge.member import PURGER, Purger
 from mosaik.services.server.acceptor import ClientAcceptor
 from mosaik.services.server.operator_protocol import OPERATOR_PROTOCOL
 from mosaik.services.server.wire import PROTOCOL as CLIENT_PROTOCOL
@@ -86,13 +89,21 @@ class Groups:
         self._auth = tuple(auth)
         self._active: dict[Digest, RunningGroup] = {}
         self._acceptor = Acceptor(self._find_mesh, self._count_refusal)
-        self._result_budget = ResultBudget()
-        self._peering = Peering(node, self._acceptor.accept)
+        peering = Peering(node, self._acceptor.accept)
         self._clients = ClientAcceptor(node, clients or ClientsSection(), self._active.values)
         self._mover = LeaderMover(self._active.values)
-        self._limits = NodeLimits()
-        self._limits.sources["clients"] = self._clients.measure_limits
-        self._limits.sources["node"] = partial(_measure_limits, self._active)
+        limits = NodeLimits()
+        limits.sources["clients"] = self._clients.measure_limits
+        limits.sources["node"] = partial(_measure_limits, self._active)
+        self._shared = SharedParts(
+            peering,
+            ResultBudget(),
+            limits,
+            self._roster.resources.reports,
+            BorrowedGroup,
+            self._on_ended,
+            self._on_poisoned,
+        )
         self._closed = False
         node.accept(CLIENT_PROTOCOL, self._clients.accept)
         node.accept(OPERATOR_PROTOCOL, self._clients.accept)
@@ -152,8 +163,9 @@ class Groups:
             _require_bootstrap_expect(self._node, config.consensus)
             warn_of_ignored_context(type(machine))
             if running is None:
-                self._peering.require_room(len(self._active))
+                self._shared.peering.require_room(len(self._active))
             after = running.task if running is not None else None
+            build_shipper = prepare_shipper(backup or self._backup)
             running = RunningGroup(
                 self._node,
                 config,
@@ -161,17 +173,11 @@ class Groups:
                 storage,
                 policy,
                 rows or self._rows,
-                self._result_budget,
-                backup or self._backup,
-                self._peering,
-                after,
-                self._on_ended,
-                self._on_poisoned,
+                shared=self._shared,
+                build_services=partial(self._build_services, build_shipper),
+                after=after,
             )
             self._active[config.group_id] = _machines[id(machine)] = running
-            running.state.node_limits = self._limits
-            running.port.borrow_handle = partial(BorrowedGroup, running)
-            running.purger.open_logs = self._open_logs
             self._roster.add(running)
             self._list_keys(config.group_id)
             config.keys.watch(partial(self._list_keys, config.group_id))
@@ -211,6 +217,15 @@ class Groups:
     def validators(self) -> list[TicketValidator]:
         """Return the ticket validators of all groups that run on this node."""
         return [each for running in self._active.values() for each in running.config.auth]
+
+    def _build_services(
+        self, build_shipper: Callable[[RunningGroup], Service] | None, running: RunningGroup
+    ) -> dict[str, Service]:
+        # The purger uses the shipper, so it must stop first.
+        services: dict[str, Service] = {PURGER: Purger(running, self._open_logs)}
+        if build_shipper is not None:
+            services[SHIPPER] = build_shipper(running)
+        return services
 
     def _open_logs(self) -> list[OpenedLog | None]:
         return [each.opened for each in self._active.values() if not each.has_ended]

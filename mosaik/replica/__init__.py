@@ -10,8 +10,8 @@ Each entry imports only those below it.
 * `requests/` has the commands, queries and changes that callers wait for.
 * `snapshots/` takes, sends and restores snapshots, and has the log pruned.
 * `apply/` feeds committed entries to the state machine.
-* `service` is all that a replica knows of `mosaik.services`.
 * `port` is how the parts see the core and send it inputs.
+* `service` is all that a replica knows of `mosaik.services`.
 * `log/` opens, writes and repairs the log.
 * `state` holds what handles can observe, and `rotation` retires old group keys.
 * `telemetry/` has counters, events and limits for the status.

@@ -71,8 +71,8 @@ async def _close_gracefully(running: RunningGroup) -> None:
         await drain_requests(running)
         await running.files.finish(running.stopping)
         await _release_role(running)
-        if running.shipper is not None:
-            await running.shipper.flush()
+        for service in running.services.values():
+            await service.flush()
     finally:
         running.request_stop()
 

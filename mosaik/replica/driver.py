@@ -238,7 +238,8 @@ class Driver:
         self._transfers.on_unbonded(bond)
         self._snapshots.digests.on_unbonded(bond)
         if termination.has_left_nothing:
-            self._port.on_left_nothing(bond.remote)
+            for service in self._port.services:
+                service.on_left_nothing(bond.remote)
         self._port.publisher.on_unbonded(bond, termination)
         self._port.inbox.append(Unbonded(bond.remote, termination.died, termination.is_graceful))
         self._quiescence.on_peer_lost(bond.remote, self._port.settings)

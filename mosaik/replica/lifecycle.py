@@ -32,15 +32,16 @@ import contextlib
 import logging
 import os
 import random
-from collections.abc import Callable
+import shlex
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from mosaik._system.shortage import may_be_shortage
 from mosaik._util.pacing import Backoff
-from mosaik.config import BackupSection
 from mosaik.consensus import Consensus, View
 from mosaik.encoding.masking import masked_error
 from mosaik.errors import (
@@ -67,11 +68,9 @@ from mosaik.replica.bonds.mesh import Mesh
 from mosaik.replica.bonds.peering import Peering
 from mosaik.replica.driver import Driver
 from mosaik.replica.file_watch import FileWatch
-from mosaik.replica.handle_count import HandleCount
 from mosaik.replica.identity.config import ConsensusConfig, GroupConfig
 from mosaik.replica.log.earlier_cluster import (
     Search,
-    search_backup,
     search_database,
     search_in_turn,
     search_snapshots,
@@ -82,10 +81,10 @@ from mosaik.replica.log.repair_fetch import RepairFetcher, has_intact_log
 from mosaik.replica.log.shared_server import watch_shared_server
 from mosaik.replica.log.storage_choice import StorageChoice
 from mosaik.replica.node import HostNode
-from mosaik.replica.port import CorePort
+from mosaik.replica.port import CorePort, PurgeWait
 from mosaik.replica.requests.owner import Requests
-from mosaik.replica.reset_advice import advise_reset
 from mosaik.replica.rotation import RetiredKeys
+from mosaik.replica.service import PlannedReopen, Service
 from mosaik.replica.sessions.keys.result_budget import ResultBudget
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.page_files import PageFiles, choose_directory
@@ -99,17 +98,15 @@ from mosaik.replica.snapshots.resume import (
 )
 from mosaik.replica.snapshots.store_choice import choose_store
 from mosaik.replica.snapshots.transfer import SnapshotTransfers
-from mosaik.replica.state import GroupState
+from mosaik.replica.state import GroupState, HandleCount
+from mosaik.replica.telemetry.limits import NodeLimits
+from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.replica.witness import WitnessPublisher
-from mosaik.services.purge.member import PlannedReopen, Purger
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient
 from mosaik.storage.url import StorageURL
-
-if TYPE_CHECKING:
-    from mosaik.services.backup.shipping.shipper import Shipper
 
 log = logging.getLogger("mosaik.groups")
 
@@ -130,12 +127,30 @@ _PERMANENT_ERRORS: Final = (StorageMismatch, InvalidBatch)
 _TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLocked)
 
 
+class SharedParts(NamedTuple):
+    """What all groups of one node get from its `Groups`.
+
+    Attributes:
+        resources: Returns the last measurement of the node's memory and disks.
+        borrow_handle: Returns a `Group` for a task.
+        on_poisoned: Reports a poisoned store, which affects all groups that share it.
+    """
+
+    peering: Peering
+    result_budget: ResultBudget
+    limits: NodeLimits
+    resources: Callable[[], tuple[ResourceReport, ...]]
+    borrow_handle: Callable[[RunningGroup, PurgeWait], object]
+    on_ended: Callable[[RunningGroup], None]
+    on_poisoned: Callable[[RunningGroup, StoragePoisoned], None]
+
+
 class RunningGroup:
     """A group on this node, from a join until it ends. All its handles share it.
 
-    It builds the parts of the runtime. Callers use those parts, and never the driver. ``after`` is the
-    task of its predecessor, which must end before the store is opened. ``on_poisoned`` reports a
-    poisoned store, which affects all groups that share it.
+    It builds the parts of the replica. Callers use those parts, and never the driver. ``build_services`` is
+    called once they exist. ``after`` is the task of its predecessor, which must end before the store is
+    opened.
     """
 
     def __init__(
@@ -146,35 +161,27 @@ class RunningGroup:
         storage: StorageChoice,
         policy: SnapshotPolicy,
         row_storage: RowStorage,
-        result_budget: ResultBudget,
-        backup: BackupSection,
-        peering: Peering,
+        *,
+        shared: SharedParts,
+        build_services: Callable[[RunningGroup], Mapping[str, Service]],
         after: asyncio.Task[None] | None,
-        on_ended: Callable[[RunningGroup], None],
-        on_poisoned: Callable[[RunningGroup, StoragePoisoned], None],
     ) -> None:
-        self.shipper: Shipper | None = None
-        """The continuous backup, if the group has one. Otherwise its code is not even imported."""
-        if backup.url is not None:
-            from mosaik.services.backup.shipping import shipper
-
-            self.shipper = shipper.Shipper(self, backup)
         self.node = node
         self.config = config
         self.machine = machine
         self.storage = storage
         self.policy = policy
         self._row_storage = row_storage
-        self._result_budget = result_budget
+        self._shared = shared
+        self.services: Final[dict[str, Service]] = {}
+        """The services by name. The names are for other services to find them."""
         self.page_files: PageFiles | None = None
         """Set at the start, if the log is durable and the node has a data directory."""
         #: The snapshots, once the log has been opened. None if the node has no snapshot store.
         self._archive: SnapshotArchive | None = None
         self.handles: Final = HandleCount()
-        self.state = GroupState()
+        self.state = GroupState(shared.limits, shared.resources)
         self._loop = asyncio.get_running_loop()
-        self._on_ended = on_ended
-        self._on_poisoned = on_poisoned
         self.cause: BaseException | None = None
         """The error that ended the group, if any."""
         self.store_error = ""
@@ -186,6 +193,8 @@ class RunningGroup:
         self.end_reason = "its task was cancelled, as when the event loop shuts down"
         """Why the group ends, unless it has failed or the node has left it. `closing` replaces it."""
         self._delete_log = self._log_deleted = False
+        #: True once this replica has left the group, and none of its files holds a value.
+        self._has_left_nothing = False
         self.is_volatile = True
         """False if the log that was opened last survives the process."""
         self._served = False
@@ -210,8 +219,15 @@ class RunningGroup:
         #: Interrupts `_serve_once`: with a store error to reopen, with None to stop, or by raising
         #: the error that ends the group.
         self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
-        port = self.port = CorePort(node.peer, config, self.state, self._on_fatal)
-        port.node_label = lambda: node.entry().entry.label
+        port = self.port = CorePort(
+            node.peer,
+            config,
+            self.state,
+            self._on_fatal,
+            node_label=lambda: node.entry().entry.label,
+            borrow_handle=partial(shared.borrow_handle, self),
+            services=self.services.values(),
+        )
         self.bonds, self.activity = port.bonds, port.activity
         self.state.expiries.watch_tickets(node, self.bonds, config.auth)
         self.retired_keys = RetiredKeys(config, node.data_dir, self.activity)
@@ -220,7 +236,7 @@ class RunningGroup:
         self.snapshots = SnapshotManager(port, self.host, policy)
         self.transfers = SnapshotTransfers(port, self.snapshots)
         self.files = FileWatch(
-            node, peering.group_ids(), self.activity, self.snapshots, self.retired_keys
+            node, shared.peering.group_ids(), self.activity, self.snapshots, self.retired_keys
         )
         self._repair_fetcher = RepairFetcher(
             port.bonds,
@@ -234,7 +250,7 @@ class RunningGroup:
             self.snapshots,
             self.transfers,
             self._repair_fetcher,
-            peering=peering,
+            peering=shared.peering,
             on_storage_error=self._on_storage_error,
             on_left=self._on_left,
         )
@@ -244,11 +260,10 @@ class RunningGroup:
         if may_be_durable(machine):
             self.host.suspend()
         self.mesh = Mesh(
-            node, config, self.bonds, self._driver, peering, self.host.activation.schemas
+            node, config, self.bonds, self._driver, shared.peering, self.host.activation.schemas
         )
         self.guard = self._driver.guard = BootstrapGuard(node, config, self.mesh)
-        self.snapshots.hold = self.shipper.hold if self.shipper else None
-        self.purger = Purger(self)
+        self.services.update(build_services(self))
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
@@ -403,8 +418,8 @@ class RunningGroup:
             self.host.applier.decoders = opened.store.decoders
             self._driver.attach(core, opened)
             self._repair_fetcher.reader = opened.read_for_repair
-            if self.shipper is not None:
-                self.shipper.attach(opened)
+            for service in self.services.values():
+                service.attach(opened)
             if not self._served:
                 self._served = True
                 self.has_opened.set()
@@ -423,7 +438,8 @@ class RunningGroup:
                 self._log_deleted = True
                 await self._delete_snapshots()
                 if not opened.volatile:
-                    await self.purger.erase_after_leaving(self._archive)
+                    for service in self.services.values():
+                        self._has_left_nothing |= await service.erase_after_leaving(self._archive)
             elif self._is_unconfirmed:
                 self._driver.stop(self.terminated)
                 with contextlib.suppress(StorageError):
@@ -437,8 +453,8 @@ class RunningGroup:
             else:
                 self._driver.detach()
             try:
-                if self.shipper is not None:
-                    await self.shipper.detach()
+                for service in self.services.values():
+                    await service.detach()
                 await self.transfers.wait_idle()
                 await self.snapshots.wait_idle()
             finally:
@@ -456,8 +472,8 @@ class RunningGroup:
         searches: list[Search] = []
         if archive is not None and not in_data_dir:
             searches.append(partial(search_snapshots, self.config, archive))
-        if (shipper := self.shipper) is not None:
-            searches.append(partial(search_backup, self.config, shipper.url, shipper.list_clusters))
+        for service in self.services.values():
+            searches += service.searches()
         if searches and not self.guard.search:
             # In the background, because joining a cluster must not wait for those stores.
             self.guard.search = self._loop.create_task(search_in_turn(searches))
@@ -511,7 +527,7 @@ class RunningGroup:
         wants_rows = rows.kind == "file" and self.host.kind.paging is not None
         root = await choose_directory(self.port, data_dir, opened, wants_rows=wants_rows)
         if root is not None and data_dir is not None:
-            await self._result_budget.join(self.host.applier.sessions.store, data_dir)
+            await self._shared.result_budget.join(self.host.applier.sessions.store, data_dir)
             self.page_files = PageFiles(
                 self.port,
                 self.host,
@@ -519,7 +535,7 @@ class RunningGroup:
                 opened,
                 root=root,
                 rows=rows,
-                budget=self._result_budget,
+                budget=self._shared.result_budget,
                 reopen=self.release_store,
             )
             await self.page_files.open(opened)
@@ -590,7 +606,7 @@ class RunningGroup:
 
     def _on_storage_error(self, error: StorageError) -> None:
         if self.release_store(error) and isinstance(error, StoragePoisoned):
-            self._on_poisoned(self, error)
+            self._shared.on_poisoned(self, error)
 
     def release_store(self, error: StorageError) -> bool:
         """Stop using the store, which failed in this or another group. Return False if already stopped."""
@@ -616,7 +632,7 @@ class RunningGroup:
         members = self.view.configuration.members if self.view else ()
         if url and isinstance(error, GroupMismatch) and not error.peer and len(members) <= 1:
             group = self.config.group_id.short
-            advice = advise_reset(url, self.policy, self.node.data_dir, group)
+            advice = _advise_reset(url, self.policy, self.node.data_dir, group)
             error.args = (f"{error}.\n{advice}",)
 
     def _on_left(self) -> None:
@@ -641,11 +657,10 @@ class RunningGroup:
             applied = self.host.applier.applied
             self.activity.record("closed", f"closed at index {applied}", index=applied)
         self._driver.stop(self.terminated)
-        await self.purger.stop()
-        if self.shipper is not None:
-            await self.shipper.close()
+        for service in self.services.values():
+            await service.stop()
         await self.mesh.stop(
-            "the group was closed", self.terminated, has_left_nothing=self.purger.has_left_nothing
+            "the group was closed", self.terminated, has_left_nothing=self._has_left_nothing
         )
         await self.guard.stop()
         await self.retired_keys.save()
@@ -658,7 +673,7 @@ class RunningGroup:
             with contextlib.suppress(StorageError):
                 await self._archive.store.close()
         self.state.end(self.terminated)
-        self._on_ended(self)
+        self._shared.on_ended(self)
 
     async def _rescue_state(self) -> None:
         """Save the applied state if the log may lack it, and add the outcome to the group's error."""
@@ -746,3 +761,22 @@ def _require_not_durable_member(core: Consensus) -> None:
             "restore the store's durability settings, or run `mosaik log reset` to "
             "rejoin as a new member"
         )
+
+
+def _advise_reset(url: str, policy: SnapshotPolicy, data_dir: Path | None, group: str) -> str:
+    """Name the directory to delete, or else the command that empties the store at ``url``."""
+    snapshots = policy.store.url if policy.store is not None else policy.url
+    snapshots_url = None if snapshots in (None, "file") else StorageURL.redact(snapshots or "")
+    parsed = StorageURL.parse(url)
+    store = None if parsed.host else parsed.file_path()
+    if data_dir is not None and store is not None and snapshots_url is None:
+        directory = data_dir.resolve()
+        # The working directory also holds the application.
+        if store.resolve().is_relative_to(directory) and not Path.cwd().is_relative_to(directory):
+            return f"If this node's data is only for development, delete the directory {directory}"
+    words = ["mosaik", "log", "reset", url, "--group", group]
+    if data_dir is not None:
+        words += ["--data-dir", str(data_dir.resolve())]
+    if snapshots_url is not None:
+        words += ["--snapshots", snapshots_url]
+    return f"If this node's data is only for development, discard it with `{shlex.join(words)}`"

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractAsyncContextManager
 from math import inf
 from typing import Final, NamedTuple
@@ -25,6 +25,7 @@ from mosaik.replica.bonds.bond import BondTable
 from mosaik.replica.calls.tracing import TraceTable
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.io import LogIO
+from mosaik.replica.service import Service
 from mosaik.replica.state import GroupState, StatePublisher
 from mosaik.replica.telemetry.activity import Activity
 from mosaik.replica.turns import Turns
@@ -60,6 +61,8 @@ class CorePort:
             the store is not open.
         settings: The consensus parameters in force.
         node_label: Returns the name by which errors refer to this node.
+        borrow_handle: Returns a `Group` for a task.
+        services: What accompanies the replica. It is complete before the store is opened.
         on_fatal: Ends the group.
         on_outranked: Called now and then while this node leads, and another voter's code fits better.
         isolation: The context for every call of the machine, fixed at the join.
@@ -71,22 +74,23 @@ class CorePort:
         housekeeping_due: The loop time from which a turn includes housekeeping.
     """
 
-    #: Returns a `Group` for a task. `Groups` sets it.
-    borrow_handle: Callable[[PurgeWait], object]
-    #: Called with a peer that has left the group and erased its files. `Purger` sets it.
-    on_left_nothing: Callable[[bytes], None]
-
     def __init__(
         self,
         peer: PeerId,
         config: GroupConfig,
         state: GroupState,
         on_fatal: Callable[[MosaikError], None],
+        *,
+        node_label: Callable[[], str],
+        borrow_handle: Callable[[PurgeWait], object],
+        services: Collection[Service],
     ) -> None:
         self.peer: Final = peer
         self.config: Final = config
         self.name: Final = str(config)
-        self.node_label: Callable[[], str] = lambda: peer.short
+        self.node_label: Final = node_label
+        self.borrow_handle: Final = borrow_handle
+        self.services: Final = services
         self.failures: Final = RecentFailures(asyncio.get_running_loop().time)
         self.call_health: Final = CallHealth(asyncio.get_running_loop().time)
         self.on_fatal: Final = on_fatal

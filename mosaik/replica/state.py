@@ -3,6 +3,7 @@
 `Group` reads its properties from `GroupState`, and `When` waits on it.
 """
 
+import asyncio
 import logging
 import time
 from collections import deque
@@ -74,7 +75,11 @@ class GroupState:
         node_limits: The limits that the group shares with the others on its node.
     """
 
-    def __init__(self) -> None:
+    def __init__(
+        self,
+        node_limits: NodeLimits | None = None,
+        resources: Callable[[], tuple[ResourceReport, ...]] = tuple,
+    ) -> None:
         self.cluster: Watch[bytes] = Watch(b"")
         self.position_waits: WeakKeyDictionary[Pending[Any], None] = WeakKeyDictionary()
         self.log_cluster: Watch[bytes] = Watch(b"")
@@ -95,7 +100,7 @@ class GroupState:
         #: The default quota that fits this member's memory: 0 for no limit, and None until it is measured.
         self.fitting_quota: int | None = 0
         #: Returns the last measurement of the node's memory and disks.
-        self.resources: Callable[[], tuple[ResourceReport, ...]] = tuple
+        self.resources = resources
         #: The other members whose logs are on the same database server.
         self.server_peers: tuple[bytes, ...] = ()
         self.commit_history = CommitHistory()
@@ -103,7 +108,7 @@ class GroupState:
         self.write_blocker = ""
         self.clients: dict[object, tuple[str, int]] = {}
         self.expiries: Final = Expiries()
-        self.node_limits = NodeLimits()
+        self.node_limits: Final = node_limits or NodeLimits()
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""
@@ -299,3 +304,35 @@ class StatePublisher:
                     wait.exception()  # Retrieved, so that asyncio does not log it.
         elif kind is EventKind.QUORUM_RESTORED:
             self._state.quorum_lost.set(False)
+
+
+class HandleCount:
+    """The handles of one group. `closing` stops the group when none is left.
+
+    Only `drop` may be called outside the event loop.
+
+    Attributes:
+        open: The handles that are not closed. It includes dropped ones until `subtract_dropped`.
+        calls: The unfinished calls that were pending when the last handle was dropped.
+        closer: The task that closes the group after its last handle was dropped. The event loop holds
+            tasks only weakly.
+    """
+
+    def __init__(self) -> None:
+        self.open = 0
+        self.calls: set[asyncio.Future[Any]] = set()
+        self.closer: asyncio.Task[None] | None = None
+        #: One item per dropped handle. Unlike an addition, an append is atomic.
+        self._dropped: deque[None] = deque()
+
+    def drop(self) -> None:
+        """Note a handle that was garbage collected, which can happen in any thread."""
+        self._dropped.append(None)
+
+    def subtract_dropped(self) -> bool:
+        """Return True if that has subtracted the last handle."""
+        before = self.open
+        while self._dropped:
+            self._dropped.pop()
+            self.open -= 1
+        return before > self.open == 0

@@ -107,7 +107,13 @@ class Runtime:
         self.failed: list[MosaikError] = []
         self.state, config = GroupState(), GroupConfig(KEY, consensus, machine.signature())
         port = self.port = CorePort(
-            PeerId.from_bytes(ME.peer), config, self.state, self.failed.append
+            PeerId.from_bytes(ME.peer),
+            config,
+            self.state,
+            self.failed.append,
+            node_label=lambda: PeerId.from_bytes(ME.peer).short,
+            borrow_handle=lambda wait: None,
+            services=(),
         )
         self.host = MachineHost(port, machine)
         # The scripted core has no members, so no leader could clear this replica.

@@ -82,7 +82,10 @@ class EntrySource(Protocol):
 
 
 class ReplicaParts(Protocol):
-    """The members of `MachineKind` that the applier uses."""
+    """What a kind of machine gives to the applier.
+
+    `MachineKind` extends this protocol. It is declared apart, because the rest of a kind takes the applier.
+    """
 
     @property
     def machine(self) -> AnyMachine: ...

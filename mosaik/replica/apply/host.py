@@ -22,7 +22,11 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 
 
 class _Requests(Protocol):
-    """The members of `Requests` that the host uses."""
+    """`Requests`, as the host sees it.
+
+    It is a protocol because calls go both ways: requests query the machine, and the machine completes
+    requests and submits its timers' commands. A list of listeners would add calls to every batch.
+    """
 
     def execute(self, command: Any, payload: bytes | None = None) -> Pending[Any]: ...
     def catch_up(self) -> Pending[int]: ...
@@ -33,7 +37,11 @@ class _Requests(Protocol):
 
 
 class _Snapshots(Protocol):
-    """The members of `SnapshotManager` that the host uses."""
+    """`SnapshotManager`, as the host sees it.
+
+    It is a protocol because calls go both ways: the manager replaces the machine's state, and must learn
+    of each applied batch before the next, to take a snapshot at an exact index.
+    """
 
     is_restoring: bool
 
@@ -84,15 +92,17 @@ class MachineHost:
             port, self.applier, lambda payload: self.requests.execute(None, payload)
         )
         self._is_readable = True
-        #: Called when the `PurgeState` may have changed.
-        self.on_purge: Callable[[], None] = lambda: None
         self.applier.sessions.on_purge = self._on_purge_step
 
     def _on_purge_step(self, index: int) -> None:
         history = internals_of(self.machine).event_history
         if history is not None and self.applier.sessions.purge.index == index:
             history.drop_before(history.revision + 1)
-        self.on_purge()
+        self._announce_purge_state()
+
+    def _announce_purge_state(self) -> None:
+        for service in self._port.services:
+            service.on_purge_state()
 
     def _query_context(self) -> ApplyContext:
         return self.applier.context_at(self._log_time())._replace(caller=self.gate.caller)
@@ -148,7 +158,7 @@ class MachineHost:
         self.requests.on_restored(self.applier.applied)
         self._publisher.on_restored(self.applier.applied, self.applier.version)
         self._on_state_replaced()
-        self.on_purge()
+        self._announce_purge_state()
 
     def _on_state_replaced(self) -> None:
         self.leader.on_state_replaced()

@@ -50,7 +50,7 @@ _PONG: Final = control_codec.encode(Pong())
 
 
 class MonitoredBond(Protocol):
-    """A bond as its connection sees it."""
+    """The callbacks of a bond. The connection lies below its bonds, and knows nothing else of them."""
 
     def on_timeout(self) -> None: ...
 

@@ -100,7 +100,7 @@ def _log_failure(code: int | None, message: str, *arguments: object) -> None:
 
 
 class BondListener(Protocol):
-    """The consumer of a mesh's events: the group's driver."""
+    """The consumer of a mesh's events: the group's driver, or a fake in the tests of bonds."""
 
     @property
     def view(self) -> View | None:

@@ -53,7 +53,7 @@ _CROSSING_WINDOW: Final = 2.0
 
 
 class PeeredGroup(Protocol):
-    """A group's mesh, as `Peering` sees it."""
+    """The callback of a group's mesh. `Peering` lies below the meshes, and knows nothing else of them."""
 
     def reconcile(self) -> None:
         """Examine the catalog again, because a change concerns this group."""

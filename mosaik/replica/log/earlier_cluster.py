@@ -31,7 +31,8 @@ _LIST_TIMEOUT: Final = 10.0
 #: Seconds between two attempts. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 0.5
 _MAX_BACKOFF: Final = 10.0
-_ADVICE: Final = (
+#: The start of the remedy in each refusal.
+ADVICE: Final = (
     "If that cluster is running, check this node's bootstrap addresses. Otherwise start its nodes with "
     "their data directories, which must persist. If those are lost,"
 )
@@ -55,7 +56,7 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
             f"{problem}, and {logs[0].refusal}", expected=url, found="an empty log"
         )
     return UnexpectedStore(
-        f"{problem}. {_ADVICE} run `mosaik log backup {quote(url)} old.backup`, and then, "
+        f"{problem}. {ADVICE} run `mosaik log backup {quote(url)} old.backup`, and then, "
         "with one node's configured URL and an empty DIR, "
         "`mosaik log restore old.backup URL --data-dir DIR --new-cluster`. To discard the data instead, "
         f"run `mosaik log reset {quote(url)} --group {short(logs[0].group)}`, and likewise for any "
@@ -68,28 +69,13 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
 async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
     """Look for any node's snapshots of the group."""
     url = archive.store.url
-    names = await _list(config, url, "snapshots", archive.names_of_group)
+    names = await list_until_answered(config, url, "snapshots", archive.names_of_group)
     if not names:
         return None
     return UnexpectedStore(
         f"not bootstrapping a second cluster, because {url} already holds snapshots of this group: "
-        f"{format_some(names)}. {_ADVICE} restore a backup with `mosaik log restore --new-cluster`. To "
+        f"{format_some(names)}. {ADVICE} restore a backup with `mosaik log restore --new-cluster`. To "
         "start empty instead, move these snapshots away, or set [snapshots] url to another location",
-        found="an empty log",
-    )
-
-
-async def search_backup(
-    config: GroupConfig, url: str, list_clusters: Callable[[], Awaitable[list[str]]]
-) -> UnexpectedStore | None:
-    """Look for any cluster's continuous backup of the group."""
-    clusters = await _list(config, url, "backup", list_clusters)
-    if not clusters:
-        return None
-    return UnexpectedStore(
-        f"not bootstrapping a second cluster, because {url} already holds a backup of this group, from "
-        f"cluster {format_some(clusters)}. {_ADVICE} run `mosaik log restore {quote(url)} --new-cluster` "
-        "on one node. To start empty instead, set [backup] url to another location",
         found="an empty log",
     )
 
@@ -102,7 +88,7 @@ async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
     return None
 
 
-async def _list(
+async def list_until_answered(
     config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[list[str]]]
 ) -> list[str]:
     """Try until the store answers. An outage that takes all data directories may affect it too."""

@@ -23,11 +23,11 @@ from bisect import insort
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass
 from typing import Final
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.replica.service import LogHold
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
@@ -46,14 +46,6 @@ _START: Final = SnapshotRef(LogId(), "", 0, b"")
 def index_of(snapshot: SnapshotRef | None) -> int:
     """Return the index of a snapshot's last entry, or 0 for None."""
     return snapshot.last_included.index if snapshot is not None else 0
-
-
-@dataclass
-class LogHold:
-    """A request to keep the entries after the index ``after``, as long as they fit in ``limit`` bytes."""
-
-    limit: int
-    after: int = 0
 
 
 class Inventory:

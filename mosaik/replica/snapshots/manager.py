@@ -43,7 +43,7 @@ from mosaik.replica.port import CorePort
 from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots import contents
 from mosaik.replica.snapshots.digests import StateDigests
-from mosaik.replica.snapshots.inventory import RECORD_TIMEOUT, Inventory, LogHold, index_of
+from mosaik.replica.snapshots.inventory import RECORD_TIMEOUT, Inventory, index_of
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.replica.snapshots.restore import Restorer
 from mosaik.replica.snapshots.resume import ResumePoint
@@ -59,7 +59,11 @@ _MAX_BACKOFF: Final = 60.0
 
 
 class _PageFiles(Protocol):
-    """The members of `PageFiles` that the manager uses."""
+    """The jobs of `PageFiles`, which the manager runs between its own.
+
+    It is a protocol because calls go both ways: a checkpoint must not overlap with a snapshot or a restore,
+    and `PageFiles` resumes the machine through the manager.
+    """
 
     @property
     def needs_job(self) -> bool: ...
@@ -117,8 +121,6 @@ class SnapshotManager:
         """Set while the group may keep pages in a file."""
         self.purge_index = 0
         """During this member's turn, the purge's index. New snapshots are then read back."""
-        self.hold: LogHold | None = None
-        """The entries that the continuous backup lacks, if the group has one. Set it before `attach`."""
         self.restored_index = 0
         """The index of the snapshot from which the machine's state was built, or 0."""
         host.snapshots = self
@@ -126,8 +128,9 @@ class SnapshotManager:
     def attach(self, archive: SnapshotArchive | None, opened: OpenedLog) -> None:
         """Start on an open log. ``archive`` is None if there is no snapshot store; see also `Inventory`."""
         if archive is not None:
+            hold = next(filter(None, (each.log_hold() for each in self._port.services)), None)
             self.inventory = Inventory(
-                archive, self.policy, opened.checksum_at, self._port.wake, self.clusters, self.hold
+                archive, self.policy, opened.checksum_at, self._port.wake, self.clusters, hold
             )
         self._needs_scan = True
         self.digests.start_checks()

@@ -44,7 +44,10 @@ _READ_PAUSES: Final = (0.1, 0.5, 1.0, 1.0, 2.0, 2.0, 5.0, 5.0)
 
 
 class _Owner(Protocol):
-    """What a restore reports to `SnapshotManager`."""
+    """What a restore reports to `SnapshotManager`, which runs it as a job.
+
+    These are callbacks and not a result, because they also occur before the restore ends or fails.
+    """
 
     def report_invalid(self, snapshot: SnapshotRef, error: StorageError) -> None: ...
     def on_scanned(self, *, is_complete: bool) -> None: ...

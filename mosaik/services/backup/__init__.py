@@ -1,7 +1,7 @@
 """Backups of a running group: one file on request, or the continuous shipping of its log.
 
 * `online` streams a backup file, in the format of `mosaik.storage.backup`.
-* `shipping/` runs the continuous backup, and `bucket/` is what it stores.
+* `shipping/` runs the continuous backup, and `bucket/` is what it stores. `service` attaches it.
 * `header` describes the log for both.
 * `reports` and `problems` are the backup's part of the status.
 

@@ -1,6 +1,9 @@
-"""The texts of the problems of a continuous backup. The `Shipper` decides which of them it has."""
+"""The problems of a continuous backup. The `Shipper` decides which of them it has."""
 
 from typing import Final
+
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.backup.service import shipper_of
 
 #: The part of `CATALOG` that is about the backup. The group serves as usual, so all are warnings.
 BACKUP_PROBLEMS: Final = {
@@ -54,3 +57,9 @@ BACKUP_PROBLEMS: Final = {
         "See that member's own status and log.",
     ),
 }
+
+
+def backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
+    """Return the values for the text of each problem that this member's backup has, by its code."""
+    shipper = shipper_of(running)
+    return shipper.problems() if shipper is not None else {}

@@ -16,6 +16,7 @@ from mosaik.errors import PurgeIncomplete
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.port import PurgeWait
 from mosaik.services.operations.timers import catch_up
+from mosaik.services.purge.member import purger_of
 from mosaik.services.purge.progress import (
     PurgeReport,
     begin_purge,
@@ -28,7 +29,7 @@ async def purge_from_task(running: RunningGroup, wait: PurgeWait, *, backups: bo
     """Begin or join a purge, and return its report. Raise `PurgeIncomplete` unless it is complete."""
     await catch_up(running)
     async with wait() as called_at:
-        latest = running.purger.state
+        latest = purger_of(running).state
         index = latest.backups_index if backups else latest.index
         if index <= called_at:
             index = await begin_purge(running, backups=backups)

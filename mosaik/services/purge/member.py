@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, cast
 
 from mosaik._util.pacing import Backoff
 from mosaik.errors import (
@@ -16,16 +16,12 @@ from mosaik.errors import (
     Offline,
     OutcomeUnknown,
     SnapshotUnavailable,
-    StorageError,
     StorageUnavailable,
 )
 from mosaik.primitives.membership import Configuration, Replica
-from mosaik.replica.apply.host import MachineHost
-from mosaik.replica.bonds.mesh import Mesh
+from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.open import OpenedLog
-from mosaik.replica.node import HostNode
-from mosaik.replica.port import CorePort
-from mosaik.replica.requests.owner import Requests
+from mosaik.replica.service import PlannedReopen, Service
 from mosaik.replica.sessions.purge_state import (
     Claim,
     Finish,
@@ -34,10 +30,8 @@ from mosaik.replica.sessions.purge_state import (
     PurgeStep,
     TurnOutcome,
 )
-from mosaik.replica.snapshots.manager import SnapshotManager
-from mosaik.replica.snapshots.page_files import PageFiles
 from mosaik.replica.snapshots.resume import may_be_durable
-from mosaik.replica.task_drain import TaskDrain
+from mosaik.services.backup.service import shipper_of
 from mosaik.services.purge.leftovers import PurgedLog, describe_copy, find_leftovers
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.data_dir.pages import pages_directory
@@ -45,11 +39,10 @@ from mosaik.storage.framework.erase import erase_free_space, erase_pruned
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
-if TYPE_CHECKING:
-    from mosaik.services.backup.shipping.shipper import Shipper
-
 log = logging.getLogger("mosaik.groups")
 
+#: The name of the purger in `RunningGroup.services`.
+PURGER: Final = "purger"
 #: Seconds between two looks at a purge. It waits for the log, bonds and files, which share no event.
 POLL: Final = 0.1
 #: Seconds for which a leader leaves a free turn to the others, so that leadership moves less often.
@@ -68,30 +61,6 @@ _MAX_TEXT: Final = 500
 _ABSENT: Final = frozenset({"ended", "store_unavailable", "disk_full", "quarantined", "diverged"})
 
 
-class PlannedReopen(StorageError):
-    """The reason for reopening a store that has not failed."""
-
-
-class _Group(Protocol):
-    """The members of `RunningGroup` that the purger uses."""
-
-    node: HostNode
-    port: CorePort
-    host: MachineHost
-    requests: Requests
-    snapshots: SnapshotManager
-    mesh: Mesh
-    opened: OpenedLog | None
-    page_files: PageFiles | None
-    shipper: "Shipper | None"
-
-    @property
-    def task_drain(self) -> TaskDrain: ...
-
-    @property
-    def leader_timeout(self) -> float: ...
-
-
 def limit_texts(texts: Iterable[str]) -> tuple[str, ...]:
     """Shorten texts for a log entry. A path need not be valid Unicode."""
     valid = [each.encode(errors="replace").decode()[:_MAX_TEXT] for each in texts]
@@ -104,10 +73,15 @@ def _has_local_files(store: EngineStore) -> bool:
     return store.directory is not None and not store.is_remote
 
 
-class Purger:
-    """Follows the `PurgeState`. It has a task only while this member may have work to do."""
+class Purger(Service):
+    """Follows the `PurgeState`. It has a task only while this member may have work to do.
 
-    def __init__(self, group: _Group) -> None:
+    ``open_logs`` returns the log of each group of the node, or None for a group that is opening its store.
+    """
+
+    def __init__(
+        self, group: RunningGroup, open_logs: Callable[[], Iterable[OpenedLog | None]]
+    ) -> None:
         self._group: Final = group
         self._port: Final = group.port
         self._applier: Final = group.host.applier
@@ -120,12 +94,7 @@ class Purger:
         self._backoff: Final = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
         self._retry: asyncio.TimerHandle | None = None
         self._forgetting: Final[set[asyncio.Task[None]]] = set()
-        #: Returns the log of each group of the node, or None for a group that is opening its store.
-        self.open_logs: Callable[[], Iterable[OpenedLog | None]] = tuple
-        #: True once this replica has left the group, and none of its files holds a value.
-        self.has_left_nothing = False
-        group.host.on_purge = self._start
-        group.port.on_left_nothing = self._on_left_nothing
+        self._open_logs: Final = open_logs
 
     @property
     def state(self) -> PurgeState:
@@ -160,18 +129,19 @@ class Purger:
         if self._retry is not None:
             self._retry.cancel()
 
-    async def erase_after_leaving(self, archive: SnapshotArchive | None) -> None:
+    async def erase_after_leaving(self, archive: SnapshotArchive | None) -> bool:
         """Erase the free space of the deleted log. If that fails, this node stays a former member."""
         try:
             opened = self._require_log()
             await opened.call(partial(erase_free_space, opened.store))
             snapshots = await archive.names_except([]) if archive is not None else []
-            self.has_left_nothing = not snapshots and not await self._find_leftovers(archive)
+            return not snapshots and not await self._find_leftovers(archive)
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
             log.warning("%s: the deleted log could not be erased: %s", self._port.name, error)
+            return False
 
-    def _on_left_nothing(self, peer: bytes) -> None:
-        """At the leader, write off a peer whose goodbye says that it `has_left_nothing`."""
+    def on_left_nothing(self, peer: bytes) -> None:
+        """At the leader, take the peer off the list of former members."""
         if (view := self._port.view) is not None and view.is_leader:
             task = self._loop.create_task(self._forget(peer), name="mosaik purge")
             self._forgetting.add(task)
@@ -182,6 +152,9 @@ class Purger:
             await self._group.requests.catch_up()
             if replicas := tuple(each for each in self.state.former if each.peer == peer):
                 await self._log(Forget(replicas))
+
+    def on_purge_state(self) -> None:
+        self._start()
 
     def _start(self) -> None:
         if self.state.index and (self._task is None or self._task.done()):
@@ -245,8 +218,8 @@ class Purger:
     async def _take_turn(self, replica: Replica, index: int) -> TurnOutcome:
         activity = self._port.activity
         try:
-            if self._group.shipper is not None:
-                await self._group.shipper.release(index)
+            if (shipper := shipper_of(self._group)) is not None:
+                await shipper.release(index)
             leftovers = await self._replace_snapshots(replica, index)
             async with self._group.task_drain.keeping_runs():
                 await self._hand_over()
@@ -342,12 +315,13 @@ class Purger:
         if data_dir is None:
             return leftovers
         pages = pages_directory(data_dir, opened.identity.group)
+        shipper = shipper_of(self._group)
         own = PurgedLog(
             opened,
             snapshots=archive.directory if archive is not None else None,
             pages=pages if self._group.page_files is not None else None,
             copies=copies,
-            backup=self._group.shipper.directory if self._group.shipper is not None else None,
+            backup=shipper.directory if shipper is not None else None,
         )
         return leftovers + await self._search(data_dir, own)
 
@@ -358,7 +332,7 @@ class Purger:
         """
         deadline = self._loop.time() + _HELD_TIMEOUT
         while True:
-            logs = [*self.open_logs()]
+            logs = [*self._open_logs()]
             others = [each for each in logs if each is not None and each is not own.opened]
             try:
                 found = await find_leftovers(data_dir, own, others)
@@ -371,7 +345,7 @@ class Purger:
             await asyncio.sleep(_SEARCH_DELAY)
 
     def _is_last_search(self, logs: list[OpenedLog | None], deadline: float) -> bool:
-        were_open = None not in logs and logs == [*self.open_logs()]
+        were_open = None not in logs and logs == [*self._open_logs()]
         return were_open or self._loop.time() >= deadline
 
     def _describe_remains(self) -> list[str]:
@@ -386,3 +360,8 @@ class Purger:
         if may_be_durable(self._group.host.machine):
             remains.append("the files that its state machine keeps itself")
         return remains
+
+
+def purger_of(running: RunningGroup) -> Purger:
+    """Return the purger, which every group has."""
+    return cast("Purger", running.services[PURGER])

@@ -14,9 +14,11 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.sessions.purge_state import Begin, Forget, PurgeState
 from mosaik.replica.snapshots.store_choice import why_no_snapshots
 from mosaik.replica.state import FENCED
+from mosaik.services.backup.problems import backup_problems
 from mosaik.services.backup.reports import BackupPurgeReport
+from mosaik.services.backup.service import shipper_of
 from mosaik.services.operations.timers import catch_up, list_sweeps
-from mosaik.services.purge.member import POLL, limit_texts
+from mosaik.services.purge.member import POLL, limit_texts, purger_of
 from mosaik.services.purge.unfinished import prepare_unfinished_work, wait_for_sweeps
 
 #: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
@@ -103,7 +105,7 @@ async def begin_purge(running: RunningGroup, *, backups: bool = False, waits: bo
         return list_sweeps(running)
 
     _require_snapshots(running)
-    if backups and running.shipper is None:
+    if backups and shipper_of(running) is None:
         raise ConfigError(
             "the purge has not begun: this member has no [backup] url whose objects it could delete; "
             "purge without that option"
@@ -126,7 +128,7 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         raise running.terminated()
     if running.state.fenced.value:
         raise Offline(FENCED)
-    purger, view = running.purger, running.view or running.state.last_view
+    purger, view = purger_of(running), running.view or running.state.last_view
     if view is None or not view.configuration.members:
         raise Offline("this node has not joined the group yet; try again shortly")
     configuration = view.configuration
@@ -144,8 +146,8 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         *(_report_member(running, each, is_former=True) for each in former),
     )
     backup = None
-    if (shipper := running.shipper) is not None and state.index:
-        backup = await shipper.report_purge(_backup_problems(running, view))
+    if (shipper := shipper_of(running)) is not None and state.index:
+        backup = await shipper.report_purge(_known_problems(running, view))
     obstacles = tuple(_find_obstacles(state, members, backup))
     return PurgeReport(
         index=state.index,
@@ -163,9 +165,9 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
     )
 
 
-def _backup_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
+def _known_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
     """Return the codes of this member's and the leader's problems. Either can hide the progress."""
-    own = running.shipper.problems() if running.shipper is not None else {}
+    own = backup_problems(running)
     reply = running.mesh.statuses.recent(view.leader.peer) if view.leader is not None else None
     return (*own, *(reply.problems if reply is not None else ()))
 
@@ -173,7 +175,7 @@ def _backup_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
 def _report_member(
     running: RunningGroup, replica: Replica, *, is_former: bool
 ) -> MemberPurgeReport:
-    peer, purge = replica.peer, running.purger.state
+    peer, purge = replica.peer, purger_of(running).state
     is_own = peer == running.node.peer
     entry = running.node.entry().entry if is_own else running.mesh.statuses.entry(peer)
     outcome = None if purge.holder == replica else purge.outcome_of(replica)
@@ -183,7 +185,7 @@ def _report_member(
         state = "removed"
     elif outcome is not None:
         state = "failed" if outcome.error else "incomplete"
-    elif not running.purger.is_present(peer):
+    elif not purger_of(running).is_present(peer):
         state = "unavailable"
     else:
         state = "working" if purge.holder == replica else "waiting"
@@ -252,7 +254,7 @@ def _obstacles_of_backup(backup: BackupPurgeReport) -> Iterator[str]:
 async def forget_member(running: RunningGroup, peer: bytes | None) -> None:
     """Write off a former member, or for None those that are only counted. A repeat changes nothing."""
     await catch_up(running)
-    state = running.purger.state
+    state = purger_of(running).state
     replicas = tuple(each for each in state.former if each.peer == peer)
     step = Forget(replicas, state.unlisted if peer is None else 0)
     if step != Forget():

@@ -21,8 +21,10 @@ from mosaik.replica.identity.config import SETTINGS
 from mosaik.replica.identity.key import GroupKey
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.telemetry.expiries import ExpiryReport
+from mosaik.services.backup.service import shipper_of
 from mosaik.services.operations.tasks import task_health
 from mosaik.services.operations.timers import list_sweeps
+from mosaik.services.purge.member import purger_of
 from mosaik.services.status.limits import group_limits
 from mosaik.services.status.pending import WITHHELD, describe_pending
 from mosaik.services.status.problems import find_problems, is_disabled, own_problems, problem
@@ -132,7 +134,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         sweeps=tuple(sweeps),
         limits=(*group_limits(running, size, tasks), *running.state.node_limits.reports()),
         expiries=_expiries(running, view),
-        backup=running.shipper.report() if running.shipper else None,
+        backup=shipper.report() if (shipper := shipper_of(running)) else None,
         events=tuple(running.activity.events),
         activity=running.activity.report(),
         calls=running.port.call_health.reports(),
@@ -174,7 +176,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
         draining=running.state.draining.value,
         old_key_uses=old_key_uses(running),
-        is_busy=running.host.applier.is_rebuilding or running.purger.is_in_turn,
+        is_busy=running.host.applier.is_rebuilding or purger_of(running).is_in_turn,
         calls=running.port.call_health.reports(),
         fitting_quota=running.state.fitting_quota,
     )

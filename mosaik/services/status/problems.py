@@ -23,7 +23,7 @@ from mosaik.replica.sessions.keys.shares import Limit
 from mosaik.replica.state import LAG_SECONDS
 from mosaik.replica.telemetry.expiries import ExpiryReport
 from mosaik.replica.telemetry.limits import LimitReport
-from mosaik.services.backup.problems import BACKUP_PROBLEMS
+from mosaik.services.backup.problems import BACKUP_PROBLEMS, backup_problems
 from mosaik.services.status.call_problems import CALL_PROBLEMS, call_problems
 from mosaik.services.status.limits import LIMITS, NEARLY_FULL, NODE_LIMITS, is_nearly_reached
 from mosaik.services.status.reports import GroupReport, MemberReport, Problem
@@ -642,7 +642,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)
     yield from _renewal_problems(running)
-    for code, values in _backup_problems(running).items():
+    for code, values in backup_problems(running).items():
         yield problem(code, None, **values)
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
@@ -716,10 +716,6 @@ def _key_problems(running: RunningGroup) -> Iterator[Problem]:
     if count >= NEARLY_FULL * (limit := kind.of(most)):
         code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
         yield problem(code, holder=holder, count=count, limit=limit, share=kind.describe(most))
-
-
-def _backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
-    return running.shipper.problems() if running.shipper is not None else {}
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
@@ -922,7 +918,7 @@ def _member_problems(
         problems = ", ".join(low).replace("_", " ")
         yield problem("member_resources_low", peer, member=name, problems=problems)
     of_backup = [code for code in reported if code in BACKUP_PROBLEMS]
-    if member.bonded and of_backup and not _backup_problems(running).keys() >= {*of_backup}:
+    if member.bonded and of_backup and not backup_problems(running).keys() >= {*of_backup}:
         problems = ", ".join(of_backup).replace("_", " ")
         yield problem("member_backup_problem", peer, member=name, problems=problems)
     if member.bonded and member.read_lease == "withheld":

@@ -31,6 +31,7 @@ from mosaik.errors import StorageError
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.telemetry.resource_reports import ResourceReport
+from mosaik.services.backup.service import shipper_of
 from mosaik.services.status.resource_problems import describe_shortage
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.url import StorageURL
@@ -67,8 +68,8 @@ class _Needs:
             written.append(opened.store.directory)
             if opened.store.bounded is not None:
                 self.bounded_stores[opened.store.url] = opened
-        if running.shipper is not None:
-            written.append(_local_directory(running.shipper.url))
+        if (shipper := shipper_of(running)) is not None:
+            written.append(_local_directory(shipper.url))
         self.directories.update(dict.fromkeys(filter(None, written), 0))
         if inventory is None or not running.machine.supports_snapshots:
             return

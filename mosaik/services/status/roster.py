@@ -42,7 +42,6 @@ class Roster:
         """List a group that has just started, and have it answer its peers' requests for status."""
         self._newest[running.config.group_id] = running
         self._running[running] = None
-        running.state.resources = self.resources.reports
         running.mesh.statuses.describe = partial(describe_to_peer, running)
 
     def on_ended(self, running: RunningGroup) -> None:

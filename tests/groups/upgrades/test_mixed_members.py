@@ -22,6 +22,7 @@ from mosaik.replica.port import CorePort
 from mosaik.replica.requests.session import OwnSession
 from mosaik.services import leadership
 from mosaik.services.operations.recorded_schema import find_misfit
+from mosaik.services.purge.member import purger_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
 from tests.groups.upgrades.support import Node, Nodes
@@ -225,7 +226,7 @@ async def test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_tur
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, new = await only_the_leader_has_old_code(nodes)
-    purger, before = old.group._running.purger, term(old)
+    purger, before = purger_of(old.group._running), term(old)
     rewrite_store, terms = purger._rewrite_store, list[int]()
 
     async def rewrite_slowly() -> Any:

@@ -15,7 +15,7 @@ from mosaik.replica.sessions.purge_state import (
     PurgeState,
     TurnOutcome,
 )
-from mosaik.services.purge.member import Purger
+from mosaik.services.purge.member import Purger, purger_of
 from mosaik.services.purge.progress import report_purge
 from tests.planting import edits, skips
 from tests.replica.snapshots.harness import ONE as INCREMENT
@@ -120,7 +120,7 @@ async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
     await group.purge()
     skips(Applier.advance).plant(monkeypatch)
     await group.remove(peer)
-    assert not group._running.purger.state.former
+    assert not purger_of(group._running).state.former
     assert (await report_purge(group._running)).outstanding == (peer.hex(),)
 
 
@@ -137,7 +137,7 @@ async def test_machine_that_resumes_without_a_replay_knows_the_former_members(no
     machine = group._running.machine.restarted()
     group = await nodes.start("lmdb", machine=lambda: machine)
     assert not machine.calls
-    assert [each.peer for each in group._running.purger.state.former] == [peer]
+    assert [each.peer for each in purger_of(group._running).state.former] == [peer]
 
 
 async def check_leave(nodes: Nodes) -> None:

@@ -9,8 +9,9 @@ import pytest
 
 from mosaik import GroupKey
 from mosaik.machines import Counter
+from mosaik.replica.service import PlannedReopen
 from mosaik.services.purge import leftovers
-from mosaik.services.purge.member import PlannedReopen, Purger
+from mosaik.services.purge.member import Purger
 from mosaik.testing.faults import DiskFaults, write_faults
 from tests.groups.fakes import fast
 from tests.planting import edits

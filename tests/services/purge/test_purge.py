@@ -24,7 +24,7 @@ from mosaik.replica.sessions.purge_state import (
 )
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.replica.snapshots.page_files import PageFiles
-from mosaik.services.purge.member import Purger
+from mosaik.services.purge.member import Purger, purger_of
 from mosaik.services.purge.progress import report_purge
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backends.free_space import FreeSpace
@@ -69,7 +69,7 @@ async def test_learner_that_was_removed_before_purge_erases_value_on_return(node
     assert (await group.purge()).outstanding
     assert holders(nodes.directory)
     await nodes.start("sqlite")
-    await until(lambda: len(group._running.purger.state.outcomes) == 2, 60)
+    await until(lambda: len(purger_of(group._running).state.outcomes) == 2, 60)
     assert not holders(nodes.directory)
 
 
@@ -187,7 +187,7 @@ async def test_absent_member_purges_when_it_returns(nodes: Nodes, is_removed: bo
     assert report.pauses_commands
     assert {each.split("/")[0] for each in holders(nodes.directory)} == {"sqlite"}
     returned = await nodes.start("sqlite")
-    await until(lambda: len(group._running.purger.state.outcomes) == 3)
+    await until(lambda: len(purger_of(group._running).state.outcomes) == 3)
     assert not holders(nodes.directory)
     assert await returned.query(People.totals()) == (1, 300)
 
@@ -207,7 +207,9 @@ async def test_corrupt_new_snapshot_deletes_nothing(
         patch.setattr(file, "_publish", corrupt)
         (member,) = (await group.purge()).members
     assert (member.state, nodes.snapshots("lmdb")) == ("failed", before)
-    await until(group._running.purger._task.done)  # It does not poll until its next attempt.
+    task = purger_of(group._running)._task
+    assert task is not None
+    await until(task.done)  # It does not poll until its next attempt.
     assert not (await group.inspect()).log.pruned_index
     assert not (await group.purge()).outstanding
     assert not holders(nodes.directory)
@@ -239,7 +241,7 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
     group = await nodes.start("lmdb")
     await group.execute(People.add())
     await group.purge()
-    await until(lambda: [each.error for each in group._running.purger.state.outcomes] == [""])
+    await until(lambda: [each.error for each in purger_of(group._running).state.outcomes] == [""])
     assert group._running.activity.counters.store_failures == 1
     assert (await group.execute(People.add())).result == 2
 
@@ -271,7 +273,9 @@ async def test_purged_encrypted_store_restarts_without_another_turn(
     group = await nodes.start(backend, encryption_key=key)
     with pytest.raises(ResultUnavailable):
         await group.execute(People.put(MARK), idempotency_key="first")
-    await group._running.purger._task
+    task = purger_of(group._running)._task
+    assert task is not None
+    await task
     assert nodes.snapshots(backend) == snapshots
 
 

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
 from math import inf
+from shlex import quote
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -16,18 +17,22 @@ from msgspec.structs import replace
 from mosaik._util.loops import run_in_thread
 from mosaik._util.pacing import Backoff
 from mosaik.config import BackupSection
-from mosaik.errors import MosaikError
+from mosaik.errors import MosaikError, UnexpectedStore
 from mosaik.primitives.hard_state import LogId
+from mosaik.replica.bonds.bootstrap_guard import format_some
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.log.earlier_cluster import ADVICE, Search, list_until_answered
 from mosaik.replica.log.open import OpenedLog
-from mosaik.replica.snapshots.inventory import LogHold, index_of
-from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup, open_bucket
+from mosaik.replica.service import LogHold, Service
+from mosaik.replica.snapshots.inventory import index_of
+from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup
 from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.services.backup.reports import BackupPurgeReport, BackupReport
 from mosaik.services.backup.shipping import status
 from mosaik.services.backup.shipping.gaps import Gaps
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import Schedule
-from mosaik.services.backup.shipping.source import LogSource, ShippedGroup
+from mosaik.services.backup.shipping.source import LogSource
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
 from mosaik.storage.snapshots.file import FileSnapshotStore
 
@@ -77,22 +82,18 @@ class _Progress:
         self.oldest_missing: tuple[int, int] = (-1, 0)
 
 
-class Shipper:
-    """The continuous backup of one group on this node. Creating it only checks the URL.
+class Shipper(Service):
+    """The continuous backup of one group on this node. It closes ``bucket`` when it stops."""
 
-    Attributes:
-        hold: The entries that must not be pruned yet. That is all of them until the first listing.
-    """
-
-    def __init__(self, group: ShippedGroup, settings: BackupSection) -> None:
-        assert settings.url is not None
+    def __init__(self, group: RunningGroup, settings: BackupSection, bucket: Bucket) -> None:
         self._group: Final = group
-        self._bucket = open_bucket(settings.url)
+        self._bucket = bucket
         self.url: Final = self._bucket.url
         store = self._bucket.store
         #: Where the objects are, if that is a local directory.
         self.directory: Final = store.directory if isinstance(store, FileSnapshotStore) else None
-        self.hold: Final = LogHold(settings.hold)
+        #: It has all entries until the first listing.
+        self._hold: Final = LogHold(settings.hold)
         schedule = self._schedule = Schedule.of(settings)
         self._loop: Final = asyncio.get_running_loop()
         self._source: LogSource | None = None
@@ -125,11 +126,29 @@ class Shipper:
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=_BRIEF_WAIT)
 
-    async def close(self) -> None:
+    async def stop(self) -> None:
         with suppress(Exception):  # A third-party store may raise anything.
             await asyncio.wait_for(self._bucket.close(), _BRIEF_WAIT)
 
-    async def list_clusters(self) -> list[str]:
+    def log_hold(self) -> LogHold:
+        return self._hold
+
+    def searches(self) -> list[Search]:
+        return [self._search_earlier_cluster]
+
+    async def _search_earlier_cluster(self) -> UnexpectedStore | None:
+        url = self.url
+        clusters = await list_until_answered(self._group.config, url, "backup", self._list_clusters)
+        if not clusters:
+            return None
+        return UnexpectedStore(
+            f"not bootstrapping a second cluster, because {url} already holds a backup of this group, from "
+            f"cluster {format_some(clusters)}. {ADVICE} run `mosaik log restore {quote(url)} --new-cluster` "
+            "on one node. To start empty instead, set [backup] url to another location",
+            found="an empty log",
+        )
+
+    async def _list_clusters(self) -> list[str]:
         """Return the ids of the clusters of this group that have objects, with any parameters."""
         objects = await self._bucket.list_related(
             Chain.of(self._group.port.config.group_id, b"", ())
@@ -227,7 +246,7 @@ class Shipper:
             with suppress(MosaikError):  # The group notices a failed store by itself.
                 await self._find_oldest_missing(source)
                 if not is_measured and source.applied and self._is_stuck:
-                    await source.measure_held(self.hold.limit)
+                    await source.measure_held(self._hold.limit)
                     is_measured = True
             # The first base should not wait a whole interval for the first command.
             has_base = self._progress.listing is not None and self._progress.listing.own.end
@@ -259,7 +278,7 @@ class Shipper:
             after = span.last.index
         if source.base_start is not None:
             after = min(after, source.base_start)
-        self.hold.after = max(after, progress.released_index)
+        self._hold.after = max(after, progress.released_index)
         self._group.port.wake()
 
     def _record_failure(self, retries: _Retries, error: Exception) -> None:
@@ -287,7 +306,7 @@ class Shipper:
             chain = Chain.of(self._group.port.config.group_id, source.cluster_id, self._bucket.keys)
             if chain != self._progress.chain:
                 self._progress = _Progress(chain)
-                self.hold.after = 0
+                self._hold.after = 0
             progress = self._progress
             if progress.fork_index:
                 return

@@ -6,7 +6,7 @@ Each read is short, because the store's thread also does the group's writes.
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -14,13 +14,9 @@ from mosaik.errors import CorruptEntry, InvalidSnapshot, StorageUnavailable
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.run import Entries, Run
 from mosaik.replica.apply.applier import READ_BYTES
-from mosaik.replica.apply.host import MachineHost
+from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.open import OpenedLog, log_id_at
-from mosaik.replica.node import HostNode
-from mosaik.replica.port import CorePort
-from mosaik.replica.requests.owner import Requests
 from mosaik.replica.snapshots.inventory import index_of
-from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.services.backup.bucket.bucket import RUN_SIZE, Bucket
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
@@ -34,18 +30,6 @@ _LOOKUPS: Final = 16
 _HOLD_STEPS: Final = 16
 
 
-class ShippedGroup(Protocol):
-    """The members of `RunningGroup` that a continuous backup uses."""
-
-    node: HostNode
-    port: CorePort
-    host: MachineHost
-    requests: Requests
-    snapshots: SnapshotManager
-
-    def log_time(self) -> int: ...
-
-
 class LogSource:
     """The applied part of an open log.
 
@@ -54,7 +38,7 @@ class LogSource:
             called when it changes.
     """
 
-    def __init__(self, group: ShippedGroup, opened: OpenedLog, on_base: Callable[[], None]) -> None:
+    def __init__(self, group: RunningGroup, opened: OpenedLog, on_base: Callable[[], None]) -> None:
         self._on_base: Final = on_base
         self._group: Final = group
         self._opened: Final = opened

@@ -15,7 +15,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.backup.bucket.coverage import Coverage, path_from
 from mosaik.services.backup.bucket.names import BackupObject, parse_name
-from mosaik.services.backup.shipping import shipper
+from mosaik.services.backup.service import shipper_of
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.waiting import until
@@ -96,7 +96,7 @@ class Members:
         def open_bucket(url: str) -> Bucket:
             return Bucket(link)
 
-        self._patch.setattr(shipper, "open_bucket", open_bucket)
+        self._patch.setattr("mosaik.services.backup.bucket.bucket.open_bucket", open_bucket)
         group: AnyGroup = (
             (node or await self.world.node())
             .groups.with_key(key)
@@ -157,5 +157,6 @@ def pruned(group: AnyGroup) -> int:
 
 
 def problems(group: AnyGroup) -> set[str]:
-    assert group._running.shipper is not None
-    return {*group._running.shipper.problems()}
+    shipper = shipper_of(group._running)
+    assert shipper is not None
+    return {*shipper.problems()}

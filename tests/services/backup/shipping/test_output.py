@@ -2,13 +2,14 @@
 
 from mosaik.cli.cluster import purge, status
 from mosaik.monitoring.metrics import _backup_gauges
+from mosaik.services.backup.service import shipper_of
 from tests.services.backup.shipping.members import URL, Members
 from tests.waiting import until
 
 
 async def test_status_and_metrics_show_the_recovery_point(members: Members) -> None:
     (group,) = await members.start()
-    shipper = group._running.shipper
+    shipper = shipper_of(group._running)
     assert shipper is not None
     await until(lambda: shipper.report().recovery_index)
     report = await group.inspect()

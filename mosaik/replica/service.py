@@ -1,0 +1,58 @@
+"""`Service`: work that accompanies a replica, and that the replica does not know by name."""
+
+from dataclasses import dataclass
+
+from mosaik.errors import StorageError
+from mosaik.replica.log.earlier_cluster import Search
+from mosaik.replica.log.open import OpenedLog
+from mosaik.storage.snapshots.archive import SnapshotArchive
+
+
+class PlannedReopen(StorageError):
+    """The reason for reopening a store that has not failed."""
+
+
+@dataclass
+class LogHold:
+    """A request to keep the entries after the index ``after``, as long as they fit in ``limit`` bytes."""
+
+    limit: int
+    after: int = 0
+
+
+class Service:
+    """The events in a replica's life that a service can follow. None occurs for each command.
+
+    The replica calls a hook on one service after another, in the order in which they were built. A hook
+    must not raise.
+    """
+
+    def searches(self) -> list[Search]:
+        """Return the searches for an earlier cluster that must end before this node bootstraps one."""
+        return []
+
+    def log_hold(self) -> LogHold | None:
+        """Return the entries that must not be pruned yet. Only one service of a replica may have a hold."""
+        return None
+
+    def attach(self, opened: OpenedLog) -> None:
+        """Start on an open log. After a failure of the store, this follows `detach` again."""
+
+    def on_purge_state(self) -> None:
+        """Look at the replicated `PurgeState`, which an entry or a snapshot may have changed."""
+
+    def on_left_nothing(self, peer: bytes) -> None:
+        """Handle the goodbye of a peer that has left the group and erased its files."""
+
+    async def flush(self) -> None:
+        """Finish pending work before a graceful close, within a limited time."""
+
+    async def erase_after_leaving(self, archive: SnapshotArchive | None) -> bool:
+        """Erase the remains of a deleted durable log. Return True if no file holds a value afterwards."""
+        return False
+
+    async def detach(self) -> None:
+        """Stop using the log, which is about to be closed. `attach` may not have been called."""
+
+    async def stop(self) -> None:
+        """End permanently."""
