@@ -21,7 +21,7 @@ from mosaik.replica.telemetry.activity import TASK_BOUNDS, Latencies
 from mosaik.services.backup.reports import BackupReport
 from mosaik.services.status import GroupReport, Histogram, MemberReport
 from mosaik.services.status.limits import NODE_LIMITS
-from mosaik.services.status.problems import CATALOG
+from mosaik.services.status.problems.catalog import CATALOG
 from mosaik.streams import StreamStats
 
 try:

@@ -47,7 +47,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import Fit, StatusReply
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.services.status.problems import DISABLING
+from mosaik.services.status.problems.catalog import DISABLING
 
 #: A node with fewer groups moves no leaders.
 MIN_GROUPS: Final = 16

@@ -34,7 +34,7 @@ from mosaik.schema.calls import tree
 from mosaik.services.server import acceptor
 from mosaik.services.server import wire as client_wire
 from mosaik.services.status.limits import LIMITS, NEARLY_FULL
-from mosaik.services.status.problems import CATALOG
+from mosaik.services.status.problems.catalog import CATALOG
 from mosaik.state_machine.protocol import events, holds
 from mosaik.state_machine.values import keys as table_keys
 from mosaik.storage.backends.lmdb.engine import LmdbOptions

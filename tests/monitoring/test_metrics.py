@@ -23,8 +23,8 @@ from mosaik.machines.key_value import KeyValue
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.primitives.entry import HEADER_SIZE
 from mosaik.replica.telemetry.activity import CommandCounts
-from mosaik.services.status.problems import BACKGROUND_PROBLEMS, CATALOG
-from mosaik.services.status.resource_problems import SHORTAGES
+from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS, CATALOG
+from mosaik.services.status.problems.resources import SHORTAGES
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.docs.pages import DOCS, ROOT
 from tests.monitoring.test_monitor import start_group
@@ -191,7 +191,7 @@ def test_reference_lists_every_problem_and_alert() -> None:
 
 def test_every_problem_that_holds_up_a_release_has_an_alert() -> None:
     selectors = re.findall(r'code=~?"(.+?)"', (RULES / "alerts.yml").read_text())
-    assert CATALOG.keys() - BACKGROUND_PROBLEMS.keys() - {*"|".join(selectors).split("|")} == set()
+    assert CATALOG.keys() - BACKGROUND_PROBLEMS - {*"|".join(selectors).split("|")} == set()
 
 
 async def test_rules_and_dashboard_use_only_metrics_and_problems_that_exist(

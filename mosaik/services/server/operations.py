@@ -50,7 +50,7 @@ from mosaik.services.purge.progress import (
 )
 from mosaik.services.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.services.status.build import is_available, is_connected
-from mosaik.services.status.problems import is_fenced
+from mosaik.services.status.problems.members import is_fenced
 
 T = TypeVar("T")
 

@@ -4,8 +4,7 @@ A report is built from memory, so it is available while the store is closed or h
 key, ticket or application data. For that reason it names the class of an error and never its text.
 
 * `reports` defines the reports, and `build` fills them in.
-* `problems` says what is wrong and what to do, with `backup_problems` for the backup and
-  `call_problems` for single methods.
+* `problems/` says what is wrong and what to do, with one file for each feature.
 * `limits` describes the limits that fill up over time.
 * `roster` lists the groups of a node and sums their counters.
 """

@@ -27,7 +27,8 @@ from mosaik.services.operations.timers import list_sweeps
 from mosaik.services.purge.member import purger_of
 from mosaik.services.status.limits import group_limits
 from mosaik.services.status.pending import WITHHELD, describe_pending
-from mosaik.services.status.problems import find_problems, is_disabled, own_problems, problem
+from mosaik.services.status.problems.catalog import problem
+from mosaik.services.status.problems.diagnosis import find_problems, is_disabled, own_problems
 from mosaik.services.status.reports import (
     AttributeSize,
     GroupReport,

@@ -32,7 +32,7 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.services.backup.service import shipper_of
-from mosaik.services.status.resource_problems import describe_shortage
+from mosaik.services.status.problems.resources import describe_shortage
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.url import StorageURL
 

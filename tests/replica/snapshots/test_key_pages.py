@@ -26,7 +26,6 @@ from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.page_files import PageFiles
 from mosaik.services.purge.member import Purger
-from mosaik.services.status import problems
 from mosaik.storage import page_file
 from mosaik.storage.page_file import PageFile
 from tests.groups.fakes import KEY, fast
@@ -469,7 +468,7 @@ async def test_status_warns_before_a_result_is_dropped_and_while_one_is(
 async def test_log_in_memory_has_no_file_and_reports_many_keys(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(problems, "_MANY_KEY_BYTES", 1000)
+    monkeypatch.setattr("mosaik.services.status.problems.idempotency._MANY_KEY_BYTES", 1000)
     node.storage = "memory"
     await node.start()
     assert "idempotency_keys_in_memory" not in await node.problems()

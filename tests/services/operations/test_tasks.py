@@ -18,7 +18,7 @@ from mosaik.machines.machine.tasks import commands
 from mosaik.replica.apply.task_reports import TaskFilter
 from mosaik.services.operations import tasks
 from mosaik.services.server import operations
-from mosaik.services.status import build_report, problems
+from mosaik.services.status import build_report
 from mosaik.testing import Cluster, MachineHarness
 from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.support import AnyGroup, Nodes
@@ -220,7 +220,7 @@ async def test_status_and_metrics_show_failures_without_application_data() -> No
 async def test_status_reports_a_backlog(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, queue: str | None
 ) -> None:
-    monkeypatch.setattr(problems, "_OVERDUE", 0.5)
+    monkeypatch.setattr("mosaik.services.status.problems.tasks._OVERDUE", 0.5)
     group = (await nodes.form(Office()))[0].group
     STUCK.add("slow")
     await post(group, "slow", queue)

@@ -23,7 +23,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
 from mosaik.services.status import build_report
-from mosaik.services.status.problems import BACKGROUND_PROBLEMS
+from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
 from tests.client.member import KEY, member
 from tests.etcd.support import connect, members
 from tests.groups.fakes import World
@@ -182,7 +182,7 @@ async def test_limit_of_another_member_is_named_and_holds_up_no_restart(nodes: N
         while not (found := (await one.group.inspect()).problems):
             await asyncio.sleep(0.1)
     assert [(each.code, each.peer) for each in found] == [("member_near_limit", two.peer.hex())]
-    assert BACKGROUND_PROBLEMS.keys() >= {"member_near_limit", "limit_nearly_reached"}
+    assert {"member_near_limit", "limit_nearly_reached"} <= BACKGROUND_PROBLEMS
 
 
 def test_groups_of_a_node_share_one_measurement(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,11 +1,15 @@
 """The problems of a node whose memory or disk is running out."""
 
+from collections.abc import Iterator
 from typing import Final
 
+from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.telemetry.resource_reports import ResourceKind, ResourceReport
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import Problem
 
-#: Their part of the catalog. None holds up a restart, which may be what brings more memory.
-RESOURCE_PROBLEMS: Final = {
+#: None holds up a restart, which may be what brings more memory.
+TEXTS: Final = {
     "memory_low": (
         "warning",
         "{shortage}.",
@@ -49,3 +53,23 @@ def describe_shortage(resource: ResourceReport) -> str:
     if room := resource.snapshot_room >> 20:
         return f"{text}, and a snapshot may need {room:,} MiB"
     return text
+
+
+def resource_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield the first shortage of memory and of disk. A disk that is full has its own problem."""
+    seen = {"disk_low"} if running.state.write_blocker == "disk_full" else set[str]()
+    for each in running.state.resources():
+        code, advice = SHORTAGES[each.kind]
+        if each.is_low and code not in seen:
+            seen.add(code)
+            if each.kind == "memory" and (size := _movable_rows(running) >> 20):
+                advice = MOVE_ROWS.format(size)
+            yield describe(TEXTS, code, shortage=describe_shortage(each), advice=advice)
+
+
+def _movable_rows(running: RunningGroup) -> int:
+    """Return the bytes of memory that a `Machine` takes for rows that it could keep in a file."""
+    paging, files = running.host.kind.paging, running.page_files
+    if paging is None or running.host.applier.is_suspended or (files and files.has_rows):
+        return 0
+    return paging.memory_bytes()

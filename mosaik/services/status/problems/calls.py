@@ -9,10 +9,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from mosaik.replica.bonds.bootstrap_guard import format_some
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.status.problems import members
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import GroupReport, Problem
 from mosaik.state_machine.protocol.call_health import MAX_REPORTS, TIME_REMEDY, CallReport
 
-#: This part of `CATALOG`.
-CALL_PROBLEMS: Final = {
+TEXTS: Final = {
     "call_near_limit": (
         "warning",
         "The {kind} `{method}` has used {used:.0%} of {limit}, and will fail beyond it. Calls that used "
@@ -51,10 +54,10 @@ _ADVICE_BY_ERROR: Final = {
 _FIX: Final = "Deploy a fix or correct the data. To refuse a call on purpose, raise Rejected."
 
 
-def call_problems(
+def _merge(
     reports: Mapping[str, Sequence[CallReport]],
-) -> Iterator[tuple[str, dict[str, object]]]:
-    """Yield the code and the values of one problem for each method and limit, given each member's reports."""
+) -> Iterator[Problem]:
+    """Yield one problem for each method and limit, given each member's reports."""
     merged: dict[tuple[str, str, str], dict[str, CallReport]] = {}
     for member, of_member in reports.items():
         for each in of_member:
@@ -69,7 +72,20 @@ def call_problems(
         }
         if limit:
             name, advice = _LIMITS.get(limit, _OTHER_LIMIT)
-            yield "call_near_limit", {**values, "used": worst.used, "limit": name, "advice": advice}
+            yield describe(
+                TEXTS, "call_near_limit", None, **values, used=worst.used, limit=name, advice=advice
+            )
         else:
             advice = _ADVICE_BY_ERROR.get(worst.error, _FIX)
-            yield "call_failing", {**values, "error": worst.error, "advice": advice}
+            yield describe(TEXTS, "call_failing", None, **values, error=worst.error, advice=advice)
+
+
+def call_problems(running: RunningGroup, report: GroupReport) -> Iterator[Problem]:
+    """Yield the problems of the calls on all members."""
+    reports: dict[str, tuple[CallReport, ...]] = {}
+    for member in report.members:
+        if member.peer == report.peer:
+            reports[members.member_label(member)] = report.calls
+        elif (reply := running.mesh.statuses.recent(bytes.fromhex(member.peer))) is not None:
+            reports[members.member_label(member)] = reply.calls
+    yield from _merge(reports)

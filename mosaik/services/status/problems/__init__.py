@@ -1,0 +1,7 @@
+"""The problems that the status reports: what is wrong, in a sentence, and what the operator should do.
+
+Each feature has one file with its texts and its checks. Those of the backup are in
+`mosaik.services.backup.problems`. `catalog` lists them all, and `diagnosis` runs the checks.
+
+No message quotes an error, because its text may contain application data.
+"""

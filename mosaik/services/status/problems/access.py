@@ -1,0 +1,135 @@
+"""The problems of tickets, credentials, certificates and group keys."""
+
+import time
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik.encoding.digest import short
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.telemetry.expiries import ExpiryReport
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import GroupReport, Problem
+
+_RENEW_TICKET: Final = (
+    "Write a new ticket to that node's ticket_file and run `mosaik reload`, or call add_ticket()."
+)
+_RENEW_CREDENTIAL: Final = "Give the client a new one from `mosaik key issue`."
+_RENEW_CERTIFICATE: Final = "Replace the files. The node loads them within seconds."
+#: A member that reports only these is not unhealthy, because they concern only its clients.
+RENEWALS: Final = (
+    "credential_expiring",
+    "credential_expired",
+    "certificate_expiring",
+    "certificate_expired",
+    "certificate_not_loaded",
+)
+#: What follows when a member is refused for its ticket.
+_AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
+
+TEXTS: Final = {
+    "ticket_expiring": ("warning", "The ticket of {name} expires at {when}.", _RENEW_TICKET),
+    "credential_expiring": (
+        "warning",
+        "The credential {name!r} of a connected client expires at {when}.",
+        _RENEW_CREDENTIAL,
+    ),
+    "credential_expired": (
+        "warning",
+        "A client was refused, because its credential {name!r} expired at {when}.",
+        _RENEW_CREDENTIAL,
+    ),
+    "certificate_expiring": (
+        "warning",
+        "A certificate in [etcd] {name} expires at {when}.",
+        _RENEW_CERTIFICATE,
+    ),
+    "certificate_expired": (
+        "critical",
+        "A certificate in [etcd] {name} expired at {when}, so etcd clients cannot connect.",
+        _RENEW_CERTIFICATE,
+    ),
+    "certificate_not_loaded": (
+        "warning",
+        "The TLS files of the etcd port have changed and are unusable, so it keeps the previous ones.",
+        "Correct the files before you restart the node. Its log has the error.",
+    ),
+    "ticket_expired": (
+        "critical",
+        "The ticket of {name} expired at {when}, so the other members refuse it.",
+        _RENEW_TICKET,
+    ),
+    "member_ticket_expired": (
+        "warning",
+        "The ticket of {name} expired at {when}, so this node refuses it.",
+        _RENEW_TICKET,
+    ),
+    "member_needs_renewal": (
+        "warning",
+        "The member {member} reports: {problems}.",
+        "Its own status says what to renew, and by when.",
+    ),
+    "old_key_in_use": (
+        "warning",
+        "This group has left its old key, but on this node that key still opens {uses}.",
+        "Finish the rotation of each group and collection, and reopen each stream with the new key.",
+    ),
+}
+
+
+def with_tickets(found: list[Problem], report: GroupReport) -> list[Problem]:
+    """Add the problems of tickets. An expired one replaces the remedies of what it causes."""
+    tickets: list[Problem] = []
+    for each in report.expiries:
+        if each.kind != "ticket" or report.time < each.warns_at:
+            continue
+        peer = None if each.name == report.peer else each.name
+        code = "member_ticket_expired" if peer else "ticket_expired"
+        if report.time < each.expires_at:
+            code = "ticket_expiring"
+        name = f"the member {short(bytes.fromhex(peer))}" if peer else "this node"
+        tickets.append(describe(TEXTS, code, peer, name=name, when=_format_end(each)))
+    expired = {each.peer for each in tickets if each.code != "ticket_expiring"}
+    is_own = None in expired
+    costs_votes = is_own or any(
+        each.role == "voter" and each.peer in expired for each in report.members
+    )
+    remedy = "Renew the expired tickets."
+    return tickets + [
+        replace(each, remedy=remedy) if costs_votes and each.code in _AFTER_EXPIRY else each
+        for each in found
+        if not (each.code == "member_unreachable" and (is_own or each.peer in expired))
+    ]
+
+
+def renewal_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield the problems of certificates and credentials, each for the earliest that has it."""
+    watched, now = running.state.expiries, time.time()
+    certificates = watched.certificates()
+    if certificates.has_bad_files:
+        yield describe(TEXTS, "certificate_not_loaded")
+    due = [
+        each for each in (*certificates.expiries, *watched.credentials(now)) if now >= each.warns_at
+    ]
+    earliest: dict[str, ExpiryReport] = {}
+    for each in sorted(due, key=lambda each: each.expires_at):
+        earliest.setdefault(
+            f"{each.kind}_{'expiring' if now < each.expires_at else 'expired'}", each
+        )
+    for code, each in earliest.items():
+        yield describe(TEXTS, code, name=each.name, when=_format_end(each))
+
+
+def _format_end(expiry: ExpiryReport) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(expiry.expires_at))
+
+
+def rotation_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield a problem if a key that the group has retired still opens something on this node."""
+    new, *older = running.config.keys.accepted
+    if not older and (
+        uses := [each.name for each in islice(running.node.key_uses.before(new), 16)]
+    ):
+        yield describe(TEXTS, "old_key_in_use", uses=", ".join(uses))

@@ -1,0 +1,63 @@
+"""All problems by their codes, and which of them matter for a restart or for the quorum."""
+
+from typing import Final
+
+from mosaik.services.backup.problems import BACKUP_PROBLEMS
+from mosaik.services.status.problems import (
+    access,
+    calls,
+    cluster,
+    idempotency,
+    limits,
+    members,
+    node,
+    resources,
+    store,
+    tasks,
+    upgrades,
+)
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import Problem
+
+CATALOG: Final = {
+    **access.TEXTS,
+    **calls.TEXTS,
+    **cluster.TEXTS,
+    **idempotency.TEXTS,
+    **limits.TEXTS,
+    **members.TEXTS,
+    **node.TEXTS,
+    **resources.TEXTS,
+    **store.TEXTS,
+    **tasks.TEXTS,
+    **upgrades.TEXTS,
+    **BACKUP_PROBLEMS,
+}
+
+#: The problems that are no reason to put off a restart, which may deploy the fix.
+BACKGROUND_PROBLEMS: Final = frozenset(
+    {
+        *BACKUP_PROBLEMS,
+        *calls.TEXTS,
+        *idempotency.TEXTS,
+        *limits.TEXTS,
+        *resources.TEXTS,
+        *tasks.TEXTS,
+        *access.RENEWALS,
+        "member_needs_renewal",
+        "ticket_expiring",
+        "code_changed",
+        "lease_withheld",
+        "zone_holds_quorum",
+    }
+)
+
+#: A member that reports one of these does not help the quorum.
+DISABLING: Final = frozenset(
+    {"ended", "store_unavailable", "disk_full", "store_stalled", "quarantined", "suspect_tail"}
+)
+
+
+def problem(code: str, peer: str | None = None, **values: object) -> Problem:
+    """Return any feature's problem, with ``values`` filled into its texts."""
+    return describe(CATALOG, code, peer, **values)

@@ -1,0 +1,125 @@
+"""The problems of the cluster: no quorum or leader, a split, a differing state, and catching up."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik.consensus import View
+from mosaik.encoding.digest import short
+from mosaik.replica.bonds.bootstrap_guard import format_some
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import GroupReport, Problem
+
+_RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
+
+TEXTS: Final = {
+    "not_bootstrapped": (
+        "critical",
+        "This node is waiting to bootstrap or join the group{progress}.",
+        "Start the other nodes. Check that they have the same key, state machine and settings, and "
+        "that the bootstrap addresses are reachable.",
+    ),
+    "no_quorum": (
+        "critical",
+        "The group has no quorum: {available} of {voters} voters available, {needed} needed.",
+        "Start the missing voters, or repair their stores or the network. If they are permanently "
+        "lost, see `mosaik recover`.",
+    ),
+    "no_leader": (
+        "critical",
+        "No leader with a quorum is known, although a majority of the voters is reachable.",
+        "An election should end within seconds. If it does not, check the other members' status "
+        "and the network between them.",
+    ),
+    "quorum_at_risk": (
+        "warning",
+        "One more failure loses the quorum: {available} of {voters} voters available.",
+        "Restore or replace the missing voters before you stop another node.",
+    ),
+    "zone_holds_quorum": (
+        "warning",
+        "The zone {zone} has {count} of the {voters} votes, so its loss would stop the group.",
+        "Run members that may vote in three zones, with a max_voters of at least 3. The leader moves "
+        "the votes once all voters respond.",
+    ),
+    "catching_up": (
+        "warning",
+        "This node is catching up: {progress}.",
+        "Wait. It serves requests once it has caught up.",
+    ),
+    "quarantined": (
+        "critical",
+        "This node's store was rolled back to an earlier state, so the node is quarantined.",
+        _RESET,
+    ),
+    "split_cluster": (
+        "critical",
+        "The group is split into clusters that hold different commands: {clusters}.",
+        "They cannot be merged. Stop the clients, back up each cluster, and choose one. Stop all nodes "
+        "of the others, run `mosaik log reset` on each, set bootstrap_expect, and start them again.",
+    ),
+    "cluster_lost": (
+        "critical",
+        "A majority of the in-memory voters restarted and lost the log, so writes are disabled.",
+        "Save what you need from this node, then restart it to discard its copy.",
+    ),
+    "diverged": (
+        "critical",
+        "The state of {member} differs from this node's at index {index}.",
+        "Find the cause, such as a StateMachine that is not deterministic. Then replace the members that "
+        "differ from the majority.",
+    ),
+}
+
+
+def safety_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    """Yield the signs that this node's log or state is not that of the other members."""
+    if clusters := _describe_split(running):
+        yield describe(TEXTS, "split_cluster", clusters=clusters)
+    if view.quarantined:
+        yield describe(TEXTS, "quarantined")
+    if index := running.state.fenced.value:
+        yield _fenced(index)
+    if view.lost:
+        yield describe(TEXTS, "cluster_lost")
+
+
+def _describe_split(running: RunningGroup) -> str:
+    core = running.port.core
+    clusters = core.clusters_with_commands() if core is not None else {}
+    names = [
+        f"{short(cluster)} (on {format_some(sorted(map(short, peers)))})"
+        for cluster, peers in sorted(clusters.items())
+    ]
+    return format_some(names) if len(names) > 1 else ""
+
+
+def _fenced(index: int) -> Problem:
+    found = describe(TEXTS, "diverged", member="a majority of the voters", index=index)
+    return replace(
+        found,
+        message=f"{found.message} This node is fenced: it votes, but serves nothing.",
+        remedy=f'Find the cause; see "A member has diverged" in the runbook. {_RESET}',
+    )
+
+
+def zone_problems(report: GroupReport) -> Iterator[Problem]:
+    """Yield a problem if the loss of one zone would stop the group."""
+    zones = sorted({member.zone for member in report.members if member.zone})
+    votes = [member.zone for member in report.members if member.role == "voter"]
+    if len(zones) > 1:
+        zone = max(zones, key=votes.count)
+        if 2 * (count := votes.count(zone)) >= len(votes):
+            yield describe(TEXTS, "zone_holds_quorum", zone=zone, count=count, voters=len(votes))
+
+
+def catch_up_progress(report: GroupReport) -> str:
+    """Say how far this node has caught up."""
+    for each in report.transfers:
+        if each.direction == "download":
+            return f"it has downloaded {each.transferred:,} of a snapshot's {each.size:,} bytes"
+    if report.restoring:
+        return "it is restoring a snapshot"
+    return f"it has applied the log up to index {report.applied:,}"

@@ -1,0 +1,113 @@
+"""Which features are asked for their problems, and in which order.
+
+A cause hides its consequences. A node whose store is closed knows no leader, for example, and only
+the store is reported.
+"""
+
+from collections.abc import Iterator
+
+from mosaik.consensus import View
+from mosaik.replica.apply.task_reports import TaskHealth
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.backup.problems import backup_problems
+from mosaik.services.status.limits import NODE_LIMITS
+from mosaik.services.status.problems import (
+    access,
+    calls,
+    cluster,
+    idempotency,
+    limits,
+    members,
+    node,
+    resources,
+    store,
+    tasks,
+    upgrades,
+)
+from mosaik.services.status.problems.catalog import DISABLING, problem
+from mosaik.services.status.reports import GroupReport, Problem
+
+
+def find_problems(
+    running: RunningGroup, view: View, report: GroupReport, health: TaskHealth | None
+) -> tuple[Problem, ...]:
+    """Return the problems of a group, the critical ones first."""
+    found = list(own_problems(running, view))
+    if report.log is not None and not (report.ended or view.quarantined or view.lost):
+        found += _group_problems(running, view, report)
+        if health is not None and report.online:  # Otherwise its tasks are those of the past.
+            found += tasks.task_problems(health, is_leader=view.is_leader)
+    if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
+        # Waiting is then no remedy.
+        found = [each for each in found if each.code != "catching_up"]
+    if not report.ended:
+        found = access.with_tickets(found, report)
+    return tuple(sorted(found, key=lambda each: each.severity != "critical"))
+
+
+def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    """Yield the problems of this node itself, which its peers cannot see."""
+    if running.cause is not None:
+        yield problem("ended", error=running.cause_summary)
+    if running.has_ended:
+        return
+    if running.view is None:
+        error = running.store_error
+        yield problem("store_unavailable", cause=f" after {error}" if error else " yet")
+        return
+    yield from store.write_problems(running)
+    yield from cluster.safety_problems(running, view)
+    yield from store.data_problems(running, view)
+    yield from access.rotation_problems(running)
+    yield from store.snapshot_problems(running)
+    yield from resources.resource_problems(running)
+    yield from idempotency.result_problems(running)
+    yield from limits.limit_problems(running.state.node_limits.reports())
+    yield from upgrades.upgrade_problems(running, view)
+    yield from access.renewal_problems(running)
+    for code, values in backup_problems(running).items():
+        yield problem(code, None, **values)
+    yield from node.delay_problems(running)
+    yield from tasks.runner_problems(running)
+
+
+def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:
+    """Return True if a member is known to have a problem that keeps it from storing entries."""
+    if peer == running.node.peer:
+        return any(each.code in DISABLING for each in own_problems(running, view))
+    return not DISABLING.isdisjoint(members.reported_codes(running, peer))
+
+
+def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> Iterator[Problem]:
+    if view.leader is not None and not (report.members and view.bootstrapped):
+        yield problem("catching_up", progress=cluster.catch_up_progress(report))
+        return
+    if not report.members:
+        waiting, progress = view.bootstrap_progress, ""
+        if waiting is not None and waiting.candidates < waiting.expected:
+            progress = f": {waiting.candidates} of the {waiting.expected} expected nodes have met"
+        yield problem("not_bootstrapped", progress=progress)
+        return
+    voters = [member for member in report.members if member.role == "voter"]
+    available = [
+        voter
+        for voter in voters
+        if voter.bonded and not is_disabled(running, view, bytes.fromhex(voter.peer))
+    ]
+    needed = len(voters) // 2 + 1
+    counts = {"available": len(available), "voters": len(voters), "needed": needed}
+    if not report.has_quorum:
+        yield problem("no_quorum" if len(available) < needed else "no_leader", None, **counts)
+    else:
+        if not (report.online or is_disabled(running, view, running.node.peer)):
+            yield problem("catching_up", progress=cluster.catch_up_progress(report))
+        if len(available) == needed < len(voters):
+            yield problem("quorum_at_risk", None, **counts)
+        yield from cluster.zone_problems(report)
+    yield from limits.limit_problems(each for each in report.limits if each.name not in NODE_LIMITS)
+    yield from idempotency.key_problems(running)
+    yield from calls.call_problems(running, report)
+    yield from tasks.timer_problems(running)
+    yield from tasks.sweep_problems(report)
+    for member in report.members:
+        yield from members.member_problems(running, member, report)

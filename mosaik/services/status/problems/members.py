@@ -1,0 +1,133 @@
+"""The problems of another member: it is unreachable, lags, or reports a problem itself."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik.encoding.digest import short
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.state import LAG_SECONDS
+from mosaik.services.backup.problems import BACKUP_PROBLEMS, backup_problems
+from mosaik.services.status.problems import access, cluster, limits, resources, tasks, upgrades
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import GroupReport, MemberReport, Problem
+
+_RECONNECT: Final = "Start it or repair the network."
+#: A member that reports only these is not unhealthy, which would hold up a rolling restart.
+_CURED_BY_DEPLOY: Final = (
+    "code_changed",
+    "task_awaits_code",
+    "task_hung",
+    "task_delays_node",
+    "limit_nearly_reached",
+)
+
+TEXTS: Final = {
+    "member_unreachable": (
+        "warning",
+        "The {role} {member} is unreachable from this node.",
+        _RECONNECT + " If it is permanently lost, run `mosaik member remove {short}`.",
+    ),
+    "member_unhealthy": (
+        "warning",
+        "The {role} {member} reports a problem: {problems}.",
+        "See that member's own status and log.",
+    ),
+    "member_lagging": (
+        "warning",
+        "The {role} {member} is {lag:,} entries and more than {seconds:g} s behind.",
+        "That is normal shortly after it has joined or restarted. Otherwise check its disk, its "
+        "CPU and the network.",
+    ),
+    "lease_withheld": (
+        "warning",
+        "The {role} {member} kept delaying commits, so it gets no read lease and its strong queries ask "
+        "the leader.",
+        "Check its disk, its CPU and the network, or use weak queries there. It is tried again every minute.",
+    ),
+}
+
+
+def member_problems(
+    running: RunningGroup, member: MemberReport, report: GroupReport
+) -> Iterator[Problem]:
+    """Yield what this node sees of a member, and what that member reports of itself."""
+    peer = member.peer
+    brief = short(bytes.fromhex(peer))
+    label = member_label(member)
+    name = f"{label} at {member.addresses[0]}" if member.addresses else label
+    if peer in report.diverged:
+        yield describe(cluster.TEXTS, "diverged", peer, member=name, index=report.diverged[peer])
+    reported = reported_codes(running, bytes.fromhex(peer))
+    if member.bonded and "calls_refused" in reported:
+        yield describe(
+            upgrades.TEXTS, "calls_refused", peer, reason=f"the status of {name} says why"
+        )
+    if member.bonded and "code_changed" in reported:
+        yield describe(upgrades.TEXTS, "code_changed", peer, member=name)
+    if member.bonded and "task_awaits_code" in reported:
+        yield describe(
+            tasks.TEXTS, "task_awaits_code", peer, tasks="A task", member=name, file="a file"
+        )
+    if member.bonded and not {"task_hung", "task_delays_node"}.isdisjoint(reported):
+        yield describe(tasks.TEXTS, "member_task_slow", peer, member=name)
+    if member.bonded and (due := [code for code in reported if code in access.RENEWALS]):
+        yield describe(
+            access.TEXTS,
+            "member_needs_renewal",
+            peer,
+            member=name,
+            problems=", ".join(due).replace("_", " "),
+        )
+    if member.bonded and "limit_nearly_reached" in reported:
+        yield describe(limits.TEXTS, "member_near_limit", peer, member=name)
+    low = [code for code in reported if code in resources.TEXTS]
+    if member.bonded and low:
+        problems = ", ".join(low).replace("_", " ")
+        yield describe(
+            resources.TEXTS, "member_resources_low", peer, member=name, problems=problems
+        )
+    of_backup = [code for code in reported if code in BACKUP_PROBLEMS]
+    if member.bonded and of_backup and not backup_problems(running).keys() >= {*of_backup}:
+        problems = ", ".join(of_backup).replace("_", " ")
+        yield describe(
+            BACKUP_PROBLEMS, "member_backup_problem", peer, member=name, problems=problems
+        )
+    if member.bonded and member.read_lease == "withheld":
+        yield describe(TEXTS, "lease_withheld", peer, role=member.role, member=name)
+    if not member.bonded:
+        found = describe(
+            TEXTS, "member_unreachable", peer, role=member.role, member=name, short=brief
+        )
+        # Without a quorum, no member can be removed.
+        yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
+    elif codes := [
+        code
+        for code in reported
+        if code not in (*_CURED_BY_DEPLOY, *access.RENEWALS, *of_backup, *low)
+    ]:
+        problems = ", ".join(codes).replace("_", " ")
+        yield describe(
+            TEXTS, "member_unhealthy", peer, role=member.role, member=name, problems=problems
+        )
+    elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():
+        values = {"role": member.role, "member": name, "lag": member.lag, "seconds": LAG_SECONDS}
+        yield describe(TEXTS, "member_lagging", peer, **values)
+
+
+def member_label(member: MemberReport) -> str:
+    """Return a member's short id, with its name if it has one."""
+    brief = short(bytes.fromhex(member.peer))
+    return f"{brief} ({member.name})" if member.name else brief
+
+
+def reported_codes(running: RunningGroup, peer: bytes) -> tuple[str, ...]:
+    """Return the codes of the problems that a member has lately reported of itself."""
+    reply = running.mesh.statuses.recent(peer)
+    return reply.problems if reply is not None else ()
+
+
+def is_fenced(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if another member has reported that it is fenced."""
+    return "diverged" in reported_codes(running, peer)

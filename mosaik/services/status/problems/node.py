@@ -1,0 +1,42 @@
+"""The problems of a node as a whole: its end, and delays of its event loop."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.status.problems.texts import describe
+from mosaik.services.status.reports import Problem
+
+TEXTS: Final = {
+    "ended": (
+        "critical",
+        "The group has ended on this node because of {error}.",
+        "The node's log has the details. Remove the cause and restart the node.",
+    ),
+    "node_closed": ("critical", "The node is closed.", "Start it again."),
+    "threads_delayed": (
+        "warning",
+        "Other threads hold the interpreter lock, so this node's event loop and its writer wait about "
+        "{ms:.0f} ms for it in each step of a write.",
+        "Move the computation to another process, or call `sys.setswitchinterval(0.0002)`. Or run "
+        "the application as `mosaik node -- COMMAND`.",
+    ),
+    "loop_delayed": (
+        "warning",
+        "Other work keeps this node's event loop busy, so it runs about {ms:.0f} ms late and delays writes.",
+        "Split long computations with `await asyncio.sleep(0)` or move them to another process. Or run "
+        "the application as `mosaik node -- COMMAND`. If this is `mosaik node`, it is overloaded.",
+    ),
+    "loop_stalled": (
+        "critical",
+        "The node's event loop has not answered for {seconds:.1f} s, so this status is out of date.",
+        "Look for blocking code in the application, such as a slow `apply`, and for a lack of CPU.",
+    ),
+}
+
+
+def delay_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield a problem if the application delays this node's event loop."""
+    if delay := running.port.sharer.delay:
+        code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
+        yield describe(TEXTS, code, ms=delay.seconds * 1000)
