@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -25,7 +25,6 @@ from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.interface import Discovery
 from mosaik.discovery.mdns import Mdns
-from mosaik.discovery.subscribers import Subscribers
 from mosaik.discovery.wire import PROTOCOL, SignedDeparture
 from mosaik.errors import CodecError, ConfigError, DialCause, DialError, LinkClosed
 from mosaik.primitives.ids import Digest, PeerId
@@ -45,6 +44,34 @@ _CLOCK_CHECK_INTERVAL: Final = 5.0
 _CLOCK_STEP_MS: Final = 10_000
 
 log = logging.getLogger("mosaik.discovery")
+T = TypeVar("T")
+
+
+class _Subscribers(Generic[T]):
+    """A list of callbacks, which are called in order of subscription."""
+
+    def __init__(self) -> None:
+        self._callbacks: dict[object, Callable[[T], None]] = {}
+
+    def add(self, callback: Callable[[T], None]) -> Callable[[], None]:
+        """Subscribe a callback. Return a function that unsubscribes."""
+        token = object()
+        self._callbacks[token] = callback
+
+        def cancel() -> None:
+            self._callbacks.pop(token, None)
+
+        return cancel
+
+    def publish(self, event: T) -> None:
+        """Call every callback. An exception is reported to the event loop and does not affect the others."""
+        for callback in list(self._callbacks.values()):
+            try:
+                callback(event)
+            except Exception as error:  # noqa: BLE001 - reported to the event loop
+                asyncio.get_running_loop().call_exception_handler(
+                    {"message": "a subscriber of discovery raised", "exception": error}
+                )
 
 
 def _wall_clock_ms() -> int:
@@ -112,8 +139,8 @@ class DiscoveryService(Discovery):
             own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
         )
-        self._subscribers: Subscribers[PeerId] = Subscribers()
-        self._watchers: Subscribers[Catalog] = Subscribers()
+        self._subscribers: _Subscribers[PeerId] = _Subscribers()
+        self._watchers: _Subscribers[Catalog] = _Subscribers()
         self._event_readers = EventReaders()
         self._tasks: list[asyncio.Task[None]] = []
         self._notify_scheduled = False

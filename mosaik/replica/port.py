@@ -1,4 +1,4 @@
-"""The port through which the parts of the runtime see the consensus core and send it inputs."""
+"""The port through which the parts of the replica see the consensus core and send it inputs."""
 
 import asyncio
 import logging
@@ -53,7 +53,7 @@ class LeaderTerm(NamedTuple):
 class CorePort:
     """The driver's inbox, and what the driver has last seen of the core.
 
-    Every part of the runtime holds the port, and none holds the driver. Only the driver takes inputs
+    Every part of the replica holds the port, and none holds the driver. Only the driver takes inputs
     out of the inbox, steps the core and sets the attributes that describe it.
 
     Attributes:

@@ -10,9 +10,10 @@ import msgspec
 
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import ConfigError
+from mosaik.schema.model import Container, Field, Index, Schema, spell, tag_of
+from mosaik.schema.renames import renamed_schema
 from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.export.directory import write_directory
-from mosaik.state.labels import describe_types
 from mosaik.state.text import key_matcher
 from mosaik.state.values import NoValue
 from mosaik.storage.backup.point import Moment
@@ -54,7 +55,7 @@ class State:
 
     def attributes(self) -> list[AttributeReport]:
         """Return the attributes with their sizes, sorted by name."""
-        types = describe_types(self._attributes.classes.schema)
+        types = _describe_types(self._attributes.classes.schema)
         return [
             AttributeReport(label, types.get(name, ""), self.count(label), self._size(name))
             for label, name in self._attributes.names().items()
@@ -136,3 +137,26 @@ class State:
     def _size(self, name: str) -> int:
         rows = self._attributes.rows
         return rows.size_of(name)[1] if name in rows.heads else 0
+
+
+def _describe_types(schema: Schema) -> dict[str, str]:
+    """Return the type of each attribute by its stored name. Types are spelled as the code has them."""
+    labels = {tag: cls.label for tag, cls in schema.classes.items() if cls.label}
+    types: dict[str, str] = {}
+    for name, attribute in renamed_schema(schema, labels).attributes.items():
+        types[name] = spell(attribute.type)
+        # The type of an attribute says "dict" for each kind of it.
+        if attribute.options and types[name].startswith("dict["):
+            types[name] = attribute.options.kind + types[name].removeprefix("dict")
+        if attribute.index is not None:
+            types[name] += f", {_labelled(schema, attribute.index)}"
+    return types
+
+
+def _labelled(schema: Schema, index: Index) -> Index:
+    source = schema.attributes.get(index.source, Field())
+    rows = [it for of in source.type if isinstance(of, Container) for it in of.arguments[-1]]
+    classes = [schema.classes[tag] for tag in map(tag_of, rows) if tag in schema.classes]
+    labels = {name: field.label for cls in classes for name, field in cls.fields.items()}
+    fields = tuple(labels.get(name) or name for name in index.fields)
+    return Index(source.label or index.source, fields, index.is_unique)

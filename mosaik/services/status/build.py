@@ -26,7 +26,6 @@ from mosaik.services.operations.tasks import task_health
 from mosaik.services.operations.timers import list_sweeps
 from mosaik.services.purge.member import purger_of
 from mosaik.services.status.limits import group_limits
-from mosaik.services.status.pending import WITHHELD, describe_pending
 from mosaik.services.status.problems.catalog import problem
 from mosaik.services.status.problems.diagnosis import find_problems, is_disabled, own_problems
 from mosaik.services.status.reports import (
@@ -53,6 +52,10 @@ _NO_VIEW: Final = View(
     configuration=Configuration(),
     role="follower",
 )
+#: In a public report, takes the place of a text that may quote the key of a row.
+_WITHHELD: Final = "`mosaik status` says why"
+_MAX_CHANGES: Final = 100
+_MAX_TEXT: Final = 300
 
 
 async def inspect_group(running: RunningGroup) -> GroupReport:
@@ -71,10 +74,10 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
     inventory = running.snapshots.inventory
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
     size = StateSize() if applier.is_suspended else internals_of(machine).measure()
-    pending_changes, pending_reason = describe_pending(running, view, is_public=is_public)
+    pending_changes, pending_reason = _describe_pending(running, view, is_public=is_public)
     sweeps = list_sweeps(running)[:100]
     if is_public:
-        sweeps = [replace(each, fault=WITHHELD) if each.fault else each for each in sweeps]
+        sweeps = [replace(each, fault=_WITHHELD) if each.fault else each for each in sweeps]
     tasks = task_health(running)
     paging = None if applier.is_suspended else running.host.kind.paging
     keys, files = running.host.key_usage(), running.page_files
@@ -142,7 +145,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
     )
     problems = find_problems(running, view, report, tasks)
     if is_public:
-        unnamed = problem("schema_failed", cause=f"the upgrade has failed: {WITHHELD}")
+        unnamed = problem("schema_failed", cause=f"the upgrade has failed: {_WITHHELD}")
         problems = tuple(unnamed if each.code == unnamed.code else each for each in problems)
     return replace(report, problems=problems)
 
@@ -324,3 +327,32 @@ def _log_report(running: RunningGroup) -> LogReport | None:
         unserved=tuple(each.group.hex() for each in running.guard.unserved_logs()[:100]),
         shared_with=tuple(peer.hex() for peer in running.state.server_peers),
     )
+
+
+def _describe_pending(
+    running: RunningGroup, view: View, *, is_public: bool
+) -> tuple[tuple[str, ...], str]:
+    """Return the `pending_changes` and the `pending_reason` of a `GroupReport`; see `build_report`."""
+    if not view.bootstrapped or not running.host.applier.is_readable:
+        return (), ""
+    activation = running.host.activation
+    changes = tuple(f"{it!s:.{_MAX_TEXT}}" for it in activation.pending_changes()[:_MAX_CHANGES])
+    rollout = activation.rollout(view)
+    if not changes and not rollout.has_changes:
+        return (), ""
+    members = activation.members(view)
+    reasons = [f"{peer.short} is not connected" for peer, info in members.items() if info is None]
+    if obstacles := rollout.describe_obstacles():
+        reasons.append(obstacles)
+    if not reasons and (failure := activation.describe_failure(view)):
+        reasons.append(f"the upgrade has failed: {_WITHHELD}" if is_public else failure)
+    if not reasons and (obstacle := activation.obstacle) is not None:
+        is_withheld = is_public and obstacle.needs_operator
+        reasons.append(
+            f"work on the rows is stopped: {_WITHHELD}" if is_withheld else obstacle.reason
+        )
+    if not reasons and activation.pending_seconds(view):
+        reasons.append("the leader is putting them in force")
+    if not reasons and not all(info and info.auto_upgrade for info in members.values()):
+        reasons.append("auto_upgrade is off, or a member is in safe mode; run `mosaik upgrade`")
+    return changes, "; ".join(reasons)
