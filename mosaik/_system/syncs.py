@@ -1,4 +1,4 @@
-"""Syncs that reach the medium.
+"""Syncs that reach the medium, and the writes and renames that end with one.
 
 Syncing a file makes its contents durable, but not its name. A new or renamed file survives a power
 loss only after its directory has been synced too.
@@ -10,11 +10,15 @@ must be open for writing to be synced.
 import errno
 import logging
 import os
+import shutil
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from mosaik._system.files import open_file, read_at, write_at
+from mosaik._system.sharing import rename_over
 
 if sys.platform == "win32":
     from mosaik._system import windows
@@ -94,6 +98,30 @@ def sync_output_directory(path: Path) -> None:
             "loss of their server in the next moments may remove them",
             path,
         )
+
+
+@contextmanager
+def write_synced(target: Path | int) -> Generator[BinaryIO]:
+    """Open a path or take over a descriptor for writing. Sync the content unless the block raises."""
+    with open(target, "wb") as file:
+        yield file
+        file.flush()
+        sync_file(file.fileno())
+
+
+def copy_synced(source: Path, target: Path, *, mode: int | None = None) -> None:
+    """Copy a file and sync the copy's content, but not its directory entry."""
+    shutil.copyfile(source, target)
+    with target.open("r+b") as file:
+        if mode is not None:
+            target.chmod(mode)
+        sync_file(file.fileno())
+
+
+def rename_synced(source: Path, target: Path) -> None:
+    """Rename a synced file or directory durably. An existing file is replaced."""
+    rename_over(source, target)
+    sync_directory(target.parent)
 
 
 def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:

@@ -17,7 +17,7 @@ import msgspec
 
 from mosaik._system.files import open_file
 from mosaik._system.permissions import ListedAccess, ModeAccess, read_access
-from mosaik._system.syncs import sync_file, sync_output_directory
+from mosaik._system.syncs import sync_output_directory, write_synced
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
@@ -154,10 +154,8 @@ def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0
     try:
         descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         try:
-            with os.fdopen(descriptor, "wb") as file:
+            with write_synced(descriptor) as file:
                 file.write(content)
-                file.flush()
-                sync_file(descriptor)
             sync_output_directory(Path(path).parent)
         except BaseException:
             # A partial key would look corrupt and would block the next attempt.

@@ -18,7 +18,7 @@ from typing import Final, Self
 from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.files import open_file
 from mosaik._system.fs import HeldDirectory, make_private_directory
-from mosaik._system.syncs import sync_file, sync_output_directory
+from mosaik._system.syncs import sync_output_directory, write_synced
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
@@ -183,11 +183,8 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(8)}")
     try:
         descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        try:
-            os.write(descriptor, secret.reveal().hex().encode() + b"\n")
-            sync_file(descriptor)
-        finally:
-            os.close(descriptor)
+        with write_synced(descriptor) as file:
+            file.write(secret.reveal().hex().encode() + b"\n")
         os.link(temporary, path)  # unlike rename, link fails if the key exists
         try:
             sync_output_directory(path.parent)

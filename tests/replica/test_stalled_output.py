@@ -15,7 +15,12 @@ from tests.replica.snapshots.harness import ONE, FlakyStore, Gate, Probe, runnin
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(
-    ("owner", "name"), [(SqliteEngine, "sync"), (file, "_publish"), (backup_file, "_publish")]
+    ("owner", "name"),
+    [
+        (SqliteEngine, "sync"),
+        pytest.param(file, "rename_synced", id=f"{file.__name__}-_publish"),
+        (backup_file, "_publish"),
+    ],
 )
 async def test_hanging_write_leaves_the_default_executor_free(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, name: str

@@ -157,3 +157,18 @@ def test_unreleased_lock_warns_on_collection(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path / "lock")
     with pytest.warns(ResourceWarning, match="was not released"):
         del lock
+
+
+@needs_posix("a limit on the size of files")
+def test_key_file_is_not_created_after_a_short_write(tmp_path: Path) -> None:
+    import resource
+
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    secret = SecretKey.generate()
+    resource.setrlimit(resource.RLIMIT_FSIZE, (10, limits[1]))
+    try:
+        with pytest.raises(ConfigError, match="cannot be written"):
+            write_key_file(tmp_path / "key", secret)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert not list(tmp_path.iterdir())

@@ -19,14 +19,12 @@ A copy appears under its name atomically and complete. Every step syncs the dire
 """
 
 import os
-import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from itertools import count
 from pathlib import Path
 
-from mosaik._system.sharing import rename_over
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import copy_synced, rename_synced, sync_directory
 
 
 class SavedCopy(ABC):
@@ -103,15 +101,6 @@ class SavedDirectory(SavedCopy):
         return [file for pattern in self._patterns for file in self.path.parent.glob(pattern)]
 
 
-def copy_synced(source: Path, target: Path, *, mode: int | None = None) -> None:
-    """Copy a file and sync the copy's content, but not its directory entry."""
-    shutil.copyfile(source, target)
-    with target.open("r+b") as file:
-        if mode is not None:
-            target.chmod(mode)
-        sync_file(file.fileno())
-
-
 def _link_all(files: Sequence[Path], directory: Path) -> None:
     for file in files:
         try:
@@ -119,9 +108,3 @@ def _link_all(files: Sequence[Path], directory: Path) -> None:
         except OSError:  # the file system has no hard links
             copy_synced(file, directory / file.name)
     sync_directory(directory)
-
-
-def rename_synced(source: Path, target: Path) -> None:
-    """Rename a file or a directory durably."""
-    rename_over(source, target)
-    sync_directory(target.parent)

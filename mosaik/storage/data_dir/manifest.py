@@ -20,8 +20,8 @@ import msgspec
 from mosaik._system.forks import ForkSafeLock
 from mosaik._system.fs import make_directory
 from mosaik._system.paths import from_url_path, to_url_path
-from mosaik._system.sharing import rename_over, when_unused
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.sharing import when_unused
+from mosaik._system.syncs import rename_synced, sync_directory, write_synced
 from mosaik._system.users import copy_owner, is_root
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
 from mosaik.primitives.old_release import old_data_error
@@ -120,7 +120,7 @@ class Manifest:
         entry = msgspec.structs.replace(entry, url=entry.url.replace(self._prefix, _DATA_DIR, 1))
         with _translate_errors(path, "written"), self._adding(path.name):
             make_directory(self._directory)
-            with draft.open("wb") as file:
+            with write_synced(draft) as file:
                 file.write(msgspec.json.encode(entry) + b"\n")
                 file.flush()
                 # The node's user must still be able to use a file that root wrote.
@@ -128,9 +128,7 @@ class Manifest:
                     owner = self._directory.stat()
                     with suppress(PermissionError):
                         copy_owner(owner, file.fileno())
-                sync_file(file.fileno())
-            rename_over(draft, path)
-            sync_directory(self._directory)
+            rename_synced(draft, path)
 
     def restore(self, entry: ManifestEntry) -> list[Path]:
         """Write an entry again unless its file still holds it. Return the file if it was written."""

@@ -38,7 +38,6 @@ any other.
 """
 
 import os
-import shutil
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -46,7 +45,7 @@ from pathlib import Path
 import msgspec
 
 from mosaik._system.sharing import rename_over
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import copy_synced, rename_synced
 from mosaik.encoding.digest import short
 from mosaik.errors import CorruptEntry, StorageError
 from mosaik.storage.engine import Engine, HasEpoch
@@ -119,11 +118,8 @@ def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Pa
     if current is not None and current.store != store:
         _archive_watermark(path, current)
     draft = path.with_name(f"{path.name}.draft")
-    shutil.copyfile(newest_path, draft)
-    with draft.open("r+b") as file:
-        sync_file(file.fileno())
-    rename_over(draft, path)
-    sync_directory(path.parent)
+    copy_synced(newest_path, draft)
+    rename_synced(draft, path)
 
 
 def set_watermark_aside(path: Path) -> None:

@@ -13,8 +13,7 @@ import aiofiles
 
 from mosaik._system.files import open_movable
 from mosaik._system.fs import make_directory
-from mosaik._system.sharing import rename_over
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import rename_synced, sync_directory, sync_file
 from mosaik._util.loops import io_executor, run_io, run_to_completion
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
@@ -67,7 +66,9 @@ class FileSnapshotStore:
                 with self._translate_errors(action):
                     await run_to_completion(_sync(self.directory, file))
             with self._translate_errors(action):
-                await run_to_completion(run_io(self.directory, lambda: _publish(partial, path)))
+                await run_to_completion(
+                    run_io(self.directory, lambda: rename_synced(partial, path))
+                )
         except BaseException:
             with suppress(OSError):
                 await run_to_completion(run_io(self.directory, partial.unlink))
@@ -156,11 +157,6 @@ class FileSnapshotStore:
 async def _sync(directory: Path, file: AsyncBufferedReader) -> None:
     await file.flush()
     await run_io(directory, lambda: sync_file(file.fileno()))
-
-
-def _publish(partial: Path, path: Path) -> None:
-    rename_over(partial, path)
-    sync_directory(path.parent)
 
 
 def open_file_store(url: StorageURL, *, data_dir: Path | None) -> FileSnapshotStore:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from mosaik import Machine, backfill, command
+from mosaik._system.syncs import rename_synced
 from mosaik.coordination import KV, watch
 from mosaik.errors import Compacted, ConfigError, Rejected, ResultUnavailable
 from mosaik.machines import Counter, KeyValue
@@ -29,7 +30,6 @@ from mosaik.services.purge.progress import report_purge
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backends.free_space import FreeSpace
 from mosaik.storage.backends.lmdb import engine as lmdb_engine
-from mosaik.storage.backends.saved_copy import rename_synced
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots import file
 from tests.planting import Change, edits, skips
@@ -197,14 +197,14 @@ async def test_corrupt_new_snapshot_deletes_nothing(
 ) -> None:
     group = await nodes.start("lmdb")
     await nodes.store_and_delete()
-    before, publish = nodes.snapshots("lmdb"), file._publish
+    before = nodes.snapshots("lmdb")
 
     def corrupt(partial: Path, path: Path) -> None:
         partial.write_bytes(partial.read_bytes()[:-1])
-        publish(partial, path)
+        rename_synced(partial, path)
 
     with monkeypatch.context() as patch:
-        patch.setattr(file, "_publish", corrupt)
+        patch.setattr(file, "rename_synced", corrupt)
         (member,) = (await group.purge()).members
     assert (member.state, nodes.snapshots("lmdb")) == ("failed", before)
     task = purger_of(group._running)._task

@@ -15,6 +15,7 @@ import pytest
 from examples.journal import Journal
 from mosaik import GroupTerminated, Network
 from mosaik._system.paths import to_url_path
+from mosaik._system.syncs import sync_directory
 from mosaik.admin.reset import plan_reset
 from mosaik.cli import main
 from mosaik.errors import ConfigError, StorageFull, StorageMismatch
@@ -392,8 +393,10 @@ def test_corrupt_entry_is_refused_until_it_is_deleted(content: bytes, node: Path
 def test_log_is_not_used_before_its_entry_is_durable(
     node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def full(_: int) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    def full(directory: Path) -> None:
+        if directory.name == "manifest":
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        sync_directory(directory)
 
     async def keep_trying() -> None:
         async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
@@ -403,11 +406,11 @@ def test_log_is_not_used_before_its_entry_is_durable(
             assert running.store_error == StorageFull.__name__
 
     with monkeypatch.context() as patch:
-        patch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
+        patch.setattr("mosaik._system.syncs.sync_directory", full)
         asyncio.run(keep_trying())
     shutil.rmtree(node / "manifest")  # As after a crash: the log exists, but its entry does not.
     assert add(node, "lmdb") == 1
-    monkeypatch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
+    monkeypatch.setattr("mosaik._system.syncs.sync_directory", full)
     assert add(node, "lmdb") == 2, "only its progress cannot be recorded"
 
 

@@ -61,10 +61,9 @@ from mosaik._system.descriptors import close_on_exec
 from mosaik._system.disk_space import MAPS_EXTEND_FILES, allocated_size, means_disk_full
 from mosaik._system.file_lock import EngineLock
 from mosaik._system.files import write_at
-from mosaik._system.syncs import rewrite_and_sync, sync_directory
+from mosaik._system.syncs import rename_synced, rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
-from mosaik.storage.backends.saved_copy import rename_synced
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.framework.file_guard import copy_engine

@@ -41,10 +41,10 @@ from pathlib import Path
 from typing import Final
 
 from mosaik._system.shortage import is_shortage
-from mosaik._system.syncs import sync_file
+from mosaik._system.syncs import rename_synced, write_synced
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
-from mosaik.storage.backends.saved_copy import SavedDirectory, rename_synced
+from mosaik.storage.backends.saved_copy import SavedDirectory
 from mosaik.storage.framework.file_guard import LATER_SUFFIX
 
 _logger = logging.getLogger(__name__)
@@ -232,10 +232,8 @@ def truncate_torn_batch(directory: Path) -> bool:
     save_files(directory)
     # The saved copy is a hard link to this file, so the file is replaced, not truncated in place.
     truncated = newest.with_suffix(".dbtmp")
-    with truncated.open("wb") as file:
+    with write_synced(truncated) as file:
         file.write(content[:end])
-        file.flush()
-        sync_file(file.fileno())
     rename_synced(truncated, newest)
     _logger.warning("%s: removed a torn last write, which was never acknowledged", newest)
     return True

@@ -29,11 +29,10 @@ from tempfile import mkdtemp
 from typing import Final, NamedTuple
 
 from mosaik._system.files import SQLITE_VFS_WITHOUT_LOCKS
-from mosaik._system.syncs import sync_directory
+from mosaik._system.syncs import copy_synced, sync_directory
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.encryption import keys_in_use, require_key
 from mosaik.primitives.membership import is_successor
-from mosaik.storage.backends.saved_copy import copy_synced
 from mosaik.storage.framework.format.encrypted import decrypt_meta, decrypt_segment
 from mosaik.storage.framework.format.metadata import (
     STORE_KEY,

@@ -32,9 +32,9 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED
-from mosaik._system.syncs import sync_directory
+from mosaik._system.syncs import copy_synced, rename_synced, sync_directory
 from mosaik.errors import CorruptEntry
-from mosaik.storage.backends.saved_copy import SavedCopy, copy_synced, rename_synced
+from mosaik.storage.backends.saved_copy import SavedCopy
 
 #: Magic, format, page size, checkpoint, two salts, two checksums.
 _HEADER: Final = struct.Struct(">8I")

@@ -33,8 +33,7 @@ from typing import Final
 
 from mosaik._system.fs import make_directory
 from mosaik._system.prctl import IS_LINUX
-from mosaik._system.sharing import rename_over
-from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.syncs import rename_synced, sync_directory, write_synced
 from mosaik.errors import MosaikError, StorageFull
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import Capability
@@ -188,9 +187,6 @@ def _is_io_error(error: BaseException) -> bool:
 
 def _replace_file(path: Path, content: bytes) -> None:
     draft = path.with_suffix(".new")
-    with draft.open("wb") as file:
+    with write_synced(draft) as file:
         file.write(content)
-        file.flush()
-        sync_file(file.fileno())
-    rename_over(draft, path)
-    sync_directory(path.parent)
+    rename_synced(draft, path)

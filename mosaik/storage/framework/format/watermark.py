@@ -31,7 +31,7 @@ from zlib import crc32
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED, open_file, read_at, write_at
 from mosaik._system.sharing import rename_over
-from mosaik._system.syncs import sync_data, sync_directory, sync_file
+from mosaik._system.syncs import rename_synced, sync_data, sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch, StorageUnavailable
 from mosaik.primitives.hard_state import LogId
 
@@ -282,8 +282,7 @@ class Watermark:
             new.flush()
         if OPEN_FILES_ARE_PINNED:
             self.close()
-        rename_over(draft, self.path)
-        sync_directory(self.path.parent)
+        rename_synced(draft, self.path)
 
     def close(self) -> None:
         """Close the file and discard the pending marks. Calling this again does nothing."""
