@@ -18,7 +18,6 @@ from mosaik.machines.machine.sweeps.slices import Slice
 from mosaik.machines.machine.sweeps.store import Sweep, sweeps_in
 from mosaik.storage.page_file import PageFile
 from mosaik.testing import MachineHarness
-from tests.groups.conftest import world
 from tests.groups.upgrades import test_additions as group
 from tests.groups.upgrades.conftest import nodes
 from tests.groups.upgrades.releases import (
@@ -35,7 +34,7 @@ from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import Change, edits, skips
 from tests.waiting import until
 
-__all__ = ["nodes", "world"]
+__all__ = ["nodes"]
 
 TABLE = "dict[str, Order] = {}", "Table[str, Order]"
 UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")

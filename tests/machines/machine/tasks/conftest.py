@@ -4,12 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.groups.conftest import world
 from tests.groups.fakes import World
 from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.support import SCRIPT
-
-__all__ = ["world"]
 
 
 @pytest.fixture(autouse=True)
