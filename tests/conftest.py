@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Generator
 from contextlib import nullcontext
+from pathlib import Path
 from typing import Final, Protocol, cast
 
 import pytest
@@ -28,6 +29,7 @@ from mosaik.testing.storage.registry import Rule
 from tests.groups.fakes import World
 from tests.landing import is_release_only
 from tests.run import ROOT, SIMULATIONS
+from tests.support.members import Members
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
 #: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
@@ -227,3 +229,9 @@ async def world() -> AsyncIterator[World]:
     world = World()
     yield world
     await world.close()
+
+
+@pytest.fixture
+def members(world: World, tmp_path: Path) -> Members:
+    """The harness for a group in this process."""
+    return Members(world, tmp_path)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,16 +11,11 @@ from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline,
 from mosaik.groups import Group
 from mosaik.machines import Counter
 from mosaik.replica.bonds.connection import _Timing
-from tests.groups.fakes import KEY, World, fast
+from tests.groups.fakes import KEY, fast
 from tests.internals import bonds_of
-from tests.replica.snapshots.harness import VALUE
-from tests.replica.snapshots.members import Members, count_and_prune
+from tests.replica.snapshots.harness import ONE, VALUE
+from tests.support.members import Members
 from tests.waiting import until
-
-
-@pytest.fixture
-def members(world: World, tmp_path: Path) -> Members:
-    return Members(world, tmp_path)
 
 
 def timings(group: Group[Any, Any, Any]) -> list[_Timing]:
@@ -49,17 +43,19 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
 
 @pytest.mark.slow
 async def test_change_survives_pruning_and_restart_and_reaches_new_member(members: Members) -> None:
-    (first,) = await members.form(1)
+    (first,) = await members.form(1, snapshots={"keep": 1})
     await first.group.reconfigure(heartbeat_interval=0.5, election_timeout=5, max_voters=1)
-    await count_and_prune(first)
-    await first.group.close()
-    first.start()
-    assert await first.value() == 10
+    index = [await first.group.execute(ONE) for _ in range(10)][-1]
+    await first.group.snapshot()
+    await until(lambda: (view := first.group._running.view) and view.pruned_index >= index)
+    await first.stop()
+    await first.start()
+    assert await first.group.query(VALUE) == 10
     assert first.group.settings.election_timeout == 5
 
     second = await members.add()
-    second.start()
-    assert await second.value() == 10
+    await second.start()
+    assert await second.group.query(VALUE) == 10
     assert second.group.settings == first.group.settings
     assert [timing.interval for timing in timings(first.group)] == [0.5]
 
@@ -70,7 +66,7 @@ async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
 ) -> None:
     (first,) = await members.form(1)
     await first.group.reconfigure(max_voters=1, heartbeat_interval=0.02, election_timeout=2)
-    second = (await members.add()).start()
+    second = (await members.add()).join()
     await second.when().online()
     await second.reconfigure(max_voters=2)
     await until(lambda: second._running.state.voter.value)
