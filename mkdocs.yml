@@ -98,7 +98,6 @@ nav:
       - how-to/change-many-rows.md
       - how-to/keep-a-ledger.md
       - how-to/upgrade-an-application.md
-      - how-to/upgrade-from-0.12.md
       - how-to/inspect-the-state.md
       - how-to/import-and-export.md
       - how-to/search-for-bugs.md

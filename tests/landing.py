@@ -41,7 +41,6 @@ LIMITS: Final = {
     # A purge that claims success.
     "tests/services/purge/test_erasure.py": inf,
     # Upgrades of mosaik, and of an application.
-    "tests/admin/convert/": inf,
     "tests/golden/": inf,
     "tests/groups/upgrades/": inf,
     "tests/storage/test_golden.py": inf,

@@ -139,13 +139,8 @@ def old_releases_in(path: Path) -> set[str]:
     return {found.replace("_", ".") for text in texts for found in release.findall(text)}
 
 
-def test_only_the_refusal_and_the_converter_name_old_releases() -> None:
-    allowed = (
-        "mosaik/primitives/old_release.py",
-        "mosaik/admin/convert/",
-        "mosaik/cli/log/convert.py",
-    )
-    others = (path for path in library() if not name(path).startswith(allowed))
+def test_only_the_refusal_names_old_releases() -> None:
+    others = (path for path in library() if name(path) != "mosaik/primitives/old_release.py")
     found = {(name(path), release) for path in others for release in old_releases_in(path)}
     assert found == {("mosaik/storage/backends/lmdb/engine.py", "0.9")}  # a version of LMDB
 

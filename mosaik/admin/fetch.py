@@ -338,7 +338,7 @@ class _Fetch:
         async def encode(advance: ProgressCallback) -> AsyncGenerator[bytes, None]:
             encoder = BackupEncoder()
             yield encoder.start(header)
-            yield b"".join(encoder.frames(summary.header(), ()))
+            yield encoder.log_frame(summary.header())
             async with aclosing(self._copies.read_path(path)) as contents:
                 async for stored, content in contents:
                     if isinstance(content, list):

@@ -14,17 +14,17 @@ OLD_PROTOCOLS: Final = ("mosaik/clients/2", "mosaik/operator/2", "mosaik/streams
 #: The highest version of the bond protocol that an old peer speaks.
 OLD_BOND_VERSION: Final = 7
 
-_GUIDE: Final = 'See "Upgrade from 0.12" in the documentation'
+_GUIDE: Final = "See docs/how-to/upgrade-from-0.12.md in mosaik's commit 3ef6f40c"
 _STEPS: Final = (
-    "Under mosaik 0.12.0, finish all upgrades, run `mosaik snapshot`, stop every member, and back up a "
-    "majority of the voters. Then run `mosaik log convert` with this release, and restore its result with "
-    "`mosaik log restore --new-cluster`. Give every member a new data directory and a new store, and keep "
-    f"the old ones as the way back. {_GUIDE}"
+    "Convert it with mosaik 0.13.0: in a clone of mosaik, run `git worktree add ../mosaik-0.13 3ef6f40c`, "
+    "and install that directory with pip in a new virtual environment. Under 0.12.0, finish all upgrades, "
+    "run `mosaik snapshot`, stop every member, and back up a majority of the voters. Under 0.13.0, run "
+    "`mosaik log convert`, and restore its result with `mosaik log restore --new-cluster`. Give every member "
+    f"a new data directory and a new store, and keep the old ones as the way back. {_GUIDE}"
 )
 #: What an old peer and an old client are told. The reason for closing a link is cut at 256 bytes.
 OLD_PEER: Final = (
-    "mosaik 0.12 and earlier cannot be upgraded member by member. Stop all, back up, run `mosaik log "
-    f"convert`, restore. {_GUIDE}"
+    f"mosaik 0.12 and earlier have no rolling upgrade. Stop all, and convert with 0.13.0. {_GUIDE}"
 )
 OLD_CLIENT: Final = (
     "this node does not serve mosaik 0.12 or earlier. Install the node's release of mosaik for this client, "

@@ -46,7 +46,6 @@ def library_modules() -> list[ModuleType]:
         "mosaik.__main__",
         "mosaik.__pyinstaller",
         "mosaik._system",
-        "mosaik.admin.convert",  # It only reads old formats, and has recorded backups of its own.
         "mosaik.migrations",
         "mosaik.pytest_plugin",
         "mosaik.testing",

@@ -46,8 +46,6 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     missing = {
         f"{module.__name__}.{name}"
         for module in library_modules()
-        # The converter's structs only read the old formats, which its own recorded backups pin.
-        if not module.__name__.startswith("mosaik.admin.convert.")
         for name, value in vars(module).items()
         if isinstance(value, type)
         and issubclass(value, msgspec.Struct)

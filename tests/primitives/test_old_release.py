@@ -29,8 +29,8 @@ from tests.internals import discovery_of
 from tests.planting import edits
 
 STEPS: Final = (
-    r"written by mosaik 0\.12 or earlier.*`mosaik snapshot`.*majority.*`mosaik log convert`"
-    r".*--new-cluster.*Upgrade from 0\.12"
+    r"written by mosaik 0\.12 or earlier.*`mosaik snapshot`.*majority.*0\.13\.0, run `mosaik log convert`"
+    r".*--new-cluster.*upgrade-from-0\.12\.md.*3ef6f40c"
 )
 CONFIG: Final = """
 [network]
@@ -197,5 +197,5 @@ async def test_operator_names_the_guide_if_a_node_lacks_its_protocol() -> None:
         Network("test") as node,
         Operator("test", bootstrap=node.addresses, key=GroupKey.generate(), timeout=1) as operator,
     ):
-        with pytest.raises(DialError, match=r"Upgrade from 0\.12"):
+        with pytest.raises(DialError, match=r"upgrade-from-0\.12\.md.*3ef6f40c"):
             await operator.status()

@@ -149,7 +149,7 @@ def make_plan(
                 "the entries before the corruption"
             )
         )
-    best = choose_newest(eligible)
+    best = _choose(eligible)
     _require_applied_kept(best, eligible)
     present = {each.record.id: each for each in eligible}
     reliable = {
@@ -195,7 +195,7 @@ def make_plan(
     )
 
 
-def choose_newest(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
+def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
     """Return the most up-to-date log. Among equal ones, prefer one with a usable snapshot."""
     best = max(
         eligible,

@@ -21,7 +21,7 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor
-from mosaik.storage.backup.format import SNAPSHOT_ERRORS, LogHeader, intact_header
+from mosaik.storage.backup.format import SNAPSHOT_ERRORS, intact_header
 from mosaik.storage.framework.log import GroupLog
 from mosaik.storage.framework.maintenance import (
     InspectedLog,
@@ -270,17 +270,12 @@ def find_corruption(inspected: InspectedLog, report: ProgressCallback) -> str:
 
 def find_problem(inspected: InspectedLog) -> str:
     """Explain why the log cannot start a new cluster even if it is intact, or return ""."""
-    return problem_of(intact_header(inspected.log.identity, inspected.log))
-
-
-def problem_of(header: LogHeader) -> str:
-    """Do `find_problem` for a log's header."""
-    hard_state = header.hard_state
+    log, hard_state = inspected.log, inspected.log.hard_state
     if hard_state.quarantine:
         return "it is quarantined: it is an unfinished copy, or its disk was rolled back"
     if hard_state.abandon:
         return "its cluster was being abandoned in favor of another"
-    if not is_bootstrapped(header):
+    if not is_bootstrapped(intact_header(log.identity, log)):
         return "its cluster was never bootstrapped"
     if hard_state.fenced:
         return FENCED

@@ -16,7 +16,6 @@ _COMMANDS: Final = {
         ("copy", "transfer", "Copy a store to another location or backend."),
         ("backup", "transfer", "Back up a store's logs to a file."),
         ("restore", "transfer", "Create a store from a backup."),
-        ("convert", "convert", "Convert backups of the previous format."),
         ("reset", "reset", "Discard logs, so that the node rejoins as a new replica."),
         ("rebind", "rebind", "Keep a log across a change of the group's parameters."),
     )

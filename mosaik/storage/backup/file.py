@@ -34,12 +34,6 @@ def backup_path(location: str | os.PathLike[str], peer: bytes) -> Path:
     return target / f"mosaik-{short(peer)}-{timestamp}.backup"
 
 
-def require_new(path: Path) -> None:
-    """Raise the error of `write_backup` for a file that exists. Blocks."""
-    if path.exists():
-        raise _already_exists(path)
-
-
 async def write_backup(
     path: Path, pieces: AsyncIterator[bytes], report: Callable[[int], None] | None = None
 ) -> int:
@@ -51,7 +45,8 @@ async def write_backup(
     sharer = sharer_of(asyncio.get_running_loop())
     sharer.begin()  # aiofiles writes in threads.
     try:
-        await run_io(path.parent, lambda: require_new(path))
+        if await run_io(path.parent, path.exists):
+            raise _already_exists(path)
         return await _write(partial, path, pieces, report)
     except OSError as error:
         if error.errno in _DISK_FULL:

@@ -47,7 +47,7 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, BinaryIO, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -274,7 +274,7 @@ def _frame(kind: int, body: bytes) -> bytes:
 class BackupEncoder:
     """The frames of one backup: `start`, then `log` for each log, and then `finish`.
 
-    `frames` takes the place of `log` for a log that is in no store.
+    `log_frame` and `piece_frames` take the place of `log` for a log that is in no store.
     """
 
     def __init__(self) -> None:
@@ -293,7 +293,7 @@ class BackupEncoder:
         open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
     ) -> AsyncGenerator[bytes, None]:
         _require_snapshot(header)
-        yield self._log_frame(header)
+        yield self.log_frame(header)
         if (ref := header.snapshot) is not None:
             identity = header.identity
             async with open_archive(identity) as archive, aclosing(archive.read_raw(ref)) as blocks:
@@ -312,16 +312,12 @@ class BackupEncoder:
         if previous != header.last_id:
             raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
-    def frames(
-        self, header: LogHeader, pieces: Iterable[bytes | list[Entry[Any]]]
-    ) -> Iterator[bytes]:
-        """Yield a log, given the bytes of its snapshot and then its entries. Neither is verified."""
-        yield self._log_frame(header)
-        for piece in pieces:
-            yield from self.piece_frames(piece)
+    def log_frame(self, header: LogHeader) -> bytes:
+        """Return the frame that begins a log."""
+        return self._hashed(_frame(_LOG, _log_codec.encode(header)))
 
     def piece_frames(self, piece: bytes | list[Entry[Any]]) -> Iterator[bytes]:
-        """Yield one more piece of the log that `frames` has begun."""
+        """Yield the next bytes of a snapshot, or the entries that follow it. Neither is verified."""
         if isinstance(piece, bytes):
             yield from self._snapshot_frames(piece)
         else:
@@ -331,9 +327,6 @@ class BackupEncoder:
         return _frame(
             _TRAILER, _trailer_codec.encode(BackupTrailer(self._count, self._digest.digest()))
         )
-
-    def _log_frame(self, header: LogHeader) -> bytes:
-        return self._hashed(_frame(_LOG, _log_codec.encode(header)))
 
     def _snapshot_frames(self, block: bytes) -> Iterator[bytes]:
         for start in range(0, len(block), _SLICE):
@@ -459,16 +452,16 @@ def _read_log(path: Path, header: LogHeader) -> Iterator[Piece]:
             yield piece
 
 
-def read_backup(path: Path, reader: type[BackupReader] | None = None) -> Iterator[Piece]:
+def read_backup(path: Path) -> Iterator[Piece]:
     """Yield the decoded frames of a backup in order, each after it has been verified.
 
     The backup is known to be complete only after the last frame. Raises the same errors as
-    `check_backup`. ``reader`` is that of another format.
+    `check_backup`.
     """
     try:
         with path.open("rb") as file:
             read = _decrypting(file, path) if is_encrypted(path) else file.read
-            yield from (reader or BackupReader)(read, str(path)).pieces()
+            yield from _Reader(read, str(path)).pieces()
     except InvalidSnapshot as error:
         raise CorruptEntry(0, f"the backup {path} is corrupt: {error}") from error
     except OSError as error:
@@ -564,11 +557,11 @@ async def verify_stream(blocks: AsyncIterator[bytes], name: str) -> AsyncGenerat
 
 
 class BackupDecoder:
-    """A `BackupReader` for bytes that arrive in blocks: `feed` for each, and then `finish`."""
+    """Verifies a backup that arrives in blocks: `feed` for each, and then `finish`."""
 
     def __init__(self, name: str) -> None:
         self._unread = bytearray()
-        self._pieces = BackupReader(functools.partial(_take, self._unread), name).pieces()
+        self._pieces = _Reader(functools.partial(_take, self._unread), name).pieces()
         self._start = _PREAMBLE.size
 
     def feed(self, block: bytes) -> Iterator[Piece]:
@@ -588,12 +581,8 @@ class BackupDecoder:
         return self._pieces
 
 
-class BackupReader:
+class _Reader:
     """A single verifying pass over a backup file."""
-
-    #: The format, and what decodes the parts that depend on it.
-    version: ClassVar[int] = BACKUP_FORMAT
-    snapshot_decoder: ClassVar[type[Decoder]] = Decoder
 
     def __init__(self, read: Callable[[int], bytes], name: str) -> None:
         self._read = read
@@ -604,30 +593,17 @@ class BackupReader:
         self._count = 0
         self._snapshot: Decoder | None = None
 
-    def decode_log_header(self, body: bytes) -> LogHeader:
-        """Decode the frame that begins a log, or raise `CodecError`."""
-        return _log_codec.decode(body)
-
-    def other_format_error(self, name: str, version: int) -> StorageMismatch:
-        """Return the refusal of a backup that has another format."""
-        if version < BACKUP_FORMAT:
-            return old_data_error(f"the backup {name}")
-        return StorageMismatch(
-            f"the backup {name} has format {version}, but this version of mosaik reads only up to "
-            f"{BACKUP_FORMAT}; upgrade mosaik"
-        )
-
     def pieces(self) -> Iterator[Piece]:
         self._read_preamble()
         kind, body = self._frame()
         if kind != _HEADER:
             raise self._corrupt("it has no header")
-        yield self._decode(_header_codec.decode, body)
+        yield self._decode(_header_codec, body)
         while True:
             kind, body = self._frame()
             if kind == _LOG:
                 self._finish_log()
-                yield self._begin_log(self._decode(self.decode_log_header, body))
+                yield self._begin_log(self._decode(_log_codec, body))
             elif kind == _SNAPSHOT:
                 if self._snapshot is None:
                     raise self._corrupt("it has a snapshot that no log header names")
@@ -637,7 +613,7 @@ class BackupReader:
                 yield self._run(body)
             elif kind == _TRAILER:
                 self._finish_log()
-                yield self._finish(self._decode(_trailer_codec.decode, body))
+                yield self._finish(self._decode(_trailer_codec, body))
                 return
             else:
                 raise self._corrupt(f"it has a frame of unknown kind {kind}")
@@ -647,8 +623,13 @@ class BackupReader:
         if len(header) < _PREAMBLE.size or not header.startswith(_MAGIC):
             raise StorageUnavailable(f"{self._name} is not a backup made by mosaik")
         version = _PREAMBLE.unpack(header)[1]
-        if version != self.version:
-            raise self.other_format_error(self._name, version)
+        if version < BACKUP_FORMAT:
+            raise old_data_error(f"the backup {self._name}")
+        if version > BACKUP_FORMAT:
+            raise StorageMismatch(
+                f"the backup {self._name} has format {version}, but this version of mosaik reads only "
+                f"up to {BACKUP_FORMAT}; upgrade mosaik"
+            )
         self._digest.update(header)
 
     def _frame(self) -> tuple[int, bytes]:
@@ -668,9 +649,9 @@ class BackupReader:
             self._digest.update(body)
         return kind, body
 
-    def _decode(self, decode: Callable[[bytes], T], body: bytes) -> T:
+    def _decode(self, codec: Codec[T], body: bytes) -> T:
         try:
-            return decode(body)
+            return codec.decode(body)
         except CodecError as error:
             raise self._corrupt(str(error)) from error
 
@@ -695,10 +676,7 @@ class BackupReader:
         if ref is not None and ref.last_included.index > header.last_id.index:
             raise self._corrupt("a log ends before its snapshot")
         self._log, self._last_id = header, header.last_pruned
-        self._snapshot = None
-        if ref is not None:
-            group = header.identity.group
-            self._snapshot = self.snapshot_decoder(ref.name, url="", group=group, expected=ref)
+        self._snapshot = None if ref is None else _decoder(header.identity, ref)
         return header
 
     def _finish_log(self) -> None:

@@ -21,7 +21,7 @@ The last record detects truncation and a fault in the compressor.
 
 import struct
 from collections import deque
-from typing import ClassVar, Final
+from typing import Final
 
 import msgspec
 import zstandard
@@ -151,9 +151,6 @@ class Decoder:
     belong to ``group`` and match ``expected``, except for its name. An earlier format is a `StorageMismatch`.
     """
 
-    #: The format that `decode_header` reads.
-    version: ClassVar[int] = VERSION
-
     def __init__(
         self, name: str, *, url: str, group: bytes, expected: SnapshotRef | None = None
     ) -> None:
@@ -172,10 +169,6 @@ class Decoder:
     def header(self) -> Header | None:
         """The file's header, once its record has been decoded."""
         return self._header
-
-    def decode_header(self, payload: bytes) -> Header:
-        """Decode the first record, or raise `CodecError`."""
-        return _header_codec.decode(payload)
 
     def feed(self, data: bytes) -> None:
         """Queue the next bytes of the file."""
@@ -203,7 +196,7 @@ class Decoder:
         if self._take(_CHECKSUM_SIZE) != checksum:
             raise self._invalid(f"is corrupt: the record at byte {offset} fails its checksum")
         # Only now, because the checksum shows that the version is not a corrupt one.
-        if self._version < self.version:
+        if self._version < VERSION:
             raise old_data_error(f"the snapshot {self._name}", self._url)
         self.last_checksum = checksum
         if self._expected is not None and self._stored.size > self._expected.size:
@@ -238,16 +231,16 @@ class Decoder:
         magic, version = _PREAMBLE.unpack(self._take(_PREAMBLE.size))
         if magic != MAGIC or not version:
             raise self._invalid("is corrupt, or is not a mosaik snapshot")
-        if version > self.version:
+        if version > VERSION:
             raise self._invalid(
-                f"has format version {version}, but this mosaik reads only up to {self.version}",
+                f"has format version {version}, but this mosaik reads only up to {VERSION}",
                 remedy="Upgrade mosaik",
             )
         self._version = version
 
     def _read_header(self, payload: bytes) -> None:
         try:
-            header = self.decode_header(payload)
+            header = _header_codec.decode(payload)
         except CodecError as error:
             raise self._invalid("is corrupt: its header cannot be decoded") from error
         if header.group != self._group:

@@ -25,9 +25,9 @@ class PageStore:
         garbage: Pages that no table needs. Freeing a day of them at once would stall the event loop.
     """
 
-    def __init__(self, file: PageFile | None = None, *, memory_budget: int | None = None) -> None:
+    def __init__(self, file: PageFile | None = None) -> None:
         self.file = file
-        self.memory_budget = MEMORY_BUDGET if memory_budget is None else memory_budget
+        self.memory_budget = MEMORY_BUDGET
         self.file_budget = self.memory_budget
         self.threshold = FILE_THRESHOLD
         self.garbage: Final[list[Page]] = []

@@ -50,7 +50,10 @@ class Limit(Enum):
 
 
 class Slice(Struct, array_like=True, gc=False):
-    """The counts of the keys from ``first_ms`` to ``last_ms``. Only the newest slice changes."""
+    """The counts of the keys from ``first_ms`` to ``last_ms``. Only the newest slice changes.
+
+    In a group that was converted from an earlier format, ``keys`` includes some that count against no share.
+    """
 
     first_ms: int
     last_ms: int
@@ -99,10 +102,8 @@ class Shares:
             return Limit.CREDENTIAL
         return Limit.TABLE if sum([each.keys for each in live]) >= most else None
 
-    def add(
-        self, caller: str | None, scope: bytes, time_ms: int, oldest: int, limits: KeyLimits
-    ) -> None:
-        """Count a key. Without a caller, it counts against no share."""
+    def add(self, caller: str, scope: bytes, time_ms: int, oldest: int, limits: KeyLimits) -> None:
+        """Count a key."""
         slices = self.slices
         self.release(oldest)  # Or a replica that has not done so would continue an expired slice.
         if not slices or time_ms - slices[-1].first_ms > limits.period_ms // SLICES:
@@ -111,9 +112,8 @@ class Shares:
         newest.last_ms = time_ms
         newest.keys += 1
         self._total += 1
-        if caller is not None:
-            _count(newest.callers, caller)
-            _count(newest.scopes, scope + caller.encode())
+        _count(newest.callers, caller)
+        _count(newest.scopes, scope + caller.encode())
 
     def release(self, oldest: int) -> None:
         while self.slices and self.slices[0].last_ms < oldest:

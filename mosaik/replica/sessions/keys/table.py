@@ -161,10 +161,10 @@ class KeyTable:
         index: int,
         result: bytes,
         *,
-        caller: str | None = "",
+        caller: str = "",
         scope: bytes = NO_SCOPE,
     ) -> None:
-        """Remember a new key. With the caller None, it counts against no share."""
+        """Remember a new key."""
         self._shares.add(caller, scope, time_ms, self._oldest(time_ms), self.limits)
         self._append(FirstUse(hashes, time_ms, index, stand_in_for(result), self._stop), result)
 

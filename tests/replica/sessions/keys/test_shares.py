@@ -4,7 +4,7 @@ import random
 from collections import Counter
 
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
-from mosaik.replica.sessions.keys.shares import COUNTERS, SLICES, Limit, Shares
+from mosaik.replica.sessions.keys.shares import COUNTERS, SLICES, Limit, Shares, Slice
 from mosaik.services.status.limits import NEARLY_FULL
 
 LIMITS = KeyLimits(3000, 2400)
@@ -46,9 +46,7 @@ def test_counts_of_many_scopes_are_never_too_high_and_nearly_exact() -> None:
 
 
 def test_keys_without_a_caller_count_only_against_the_table() -> None:
-    shares = Shares([])
-    for _ in range(2500):
-        shares.add(None, bytes(8), 0, 0, LIMITS)
+    shares = Shares([Slice(0, 0, keys=2500)])
     assert flood(shares, "", 0) == (500, Limit.TABLE)
 
 

@@ -104,9 +104,10 @@ class Run:
         stores = (
             store_in(next(self.paths)),
             store_in(next(self.paths)),
-            PageStore(memory_budget=900),
+            PageStore(),
         )
         stores[1].file_budget = 3 * 4096
+        stores[2].memory_budget = 900
         self.replicas = [KeyTable(self.model.limits, store) for store in stores]
         self.lagging = KeyTable(self.model.limits)
         self.tip = KeysAhead(self.lagging)

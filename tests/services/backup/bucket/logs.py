@@ -63,8 +63,10 @@ class Log:
         async def frames() -> AsyncGenerator[bytes, None]:
             encoder = BackupEncoder()
             yield encoder.start(BackupHeader(0, "", "", PEER, hot=True))
-            for frame in encoder.frames(header, pieces):
-                yield frame
+            yield encoder.log_frame(header)
+            for piece in pieces:
+                for frame in encoder.piece_frames(piece):
+                    yield frame
             yield encoder.finish()
 
         return await bucket.put_base(header, last * 1000, frames())

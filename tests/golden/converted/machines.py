@@ -1,13 +1,13 @@
-"""The application whose data was recorded. It runs on both releases, and must stay as it is."""
+"""The application whose data was recorded. Its types and signatures must stay as they are."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from enum import Enum, auto
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final
 from zoneinfo import ZoneInfo
 
 import msgspec
-from pydantic import BaseModel, PositiveInt
+from pydantic import PositiveInt
 
 import mosaik.machines
 from mosaik import (
@@ -27,6 +27,8 @@ from mosaik import (
 )
 from mosaik.machines import ApplyContext, Command, StateMachine, key_value
 
+#: Where the classes were when they were recorded.
+_MODULE: Final = "tests.admin.convert.machines"
 NETWORK: Final = "recorded"
 ALONE: Final = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05, election_timeout=20)
 #: The delay of timers and tasks in seconds. None is due while it is recorded.
@@ -48,11 +50,6 @@ TIMES: Final = {
 LOOKALIKE: Final = "2026-03-01T00:30:00.000000000955700{}+01:00".format(
     "".join(f"{byte:03}" for byte in b"0 3600000000 Europe/Berlin")
 )
-
-
-def listing(**classes: list[Any]) -> dict[str, Any]:
-    """Return the class keywords that an application adds for this release."""
-    return {} if mosaik.__version__ == "0.12.0" else classes
 
 
 def key_of(group: str) -> GroupKey:
@@ -202,6 +199,7 @@ def expected_notes() -> list[tuple[str, str]]:
 class Event:
     """It shares its name with a class of mosaik, so the tags of both have their modules."""
 
+    __module__ = _MODULE
     key: str
 
 
@@ -209,6 +207,7 @@ class Event:
 class Item:
     """Likewise, but only results have it."""
 
+    __module__ = _MODULE
     key: str
 
 
@@ -219,7 +218,13 @@ class Taken(Rejected):
     by: Item | key_value.Item
 
 
-class _Diary(Machine, name="diary", **listing(rejections=[Taken])):
+#: The two releases sort the texts of these times differently.
+TWO_TIMES: Final = frozenset((datetime(2026, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"), fold=1), NIGHT))
+
+
+class Diary(Machine, name="diary", rejections=[Taken]):
+    """Its spec has times: the defaults of an added, a retired and a deleted argument."""
+
     notes: list[str] = []
     events: list[Event | mosaik.machines.Event[str]] = []
 
@@ -237,38 +242,6 @@ class _Diary(Machine, name="diary", **listing(rejections=[Taken])):
     @query
     def read(self) -> tuple[list[str], list[Event | mosaik.machines.Event[str]]]:
         return self.notes, self.events
-
-
-#: The two releases sort the texts of these times differently.
-TWO_TIMES: Final = frozenset((datetime(2026, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"), fold=1), NIGHT))
-
-
-class FirstDiary(_Diary, name="diary"):
-    @command
-    def plan(self, after: float) -> None:
-        self.schedule(FirstDiary.note(), after=after, key="note")
-
-    @command
-    def note(self, retired: frozenset[datetime] = TWO_TIMES, deleted: datetime = NIGHT) -> None:
-        pass
-
-
-class SecondDiary(_Diary, name="diary"):
-    @command
-    def plan(self, after: float) -> None:
-        pass
-
-    @command
-    def note(
-        self,
-        retired: Annotated[frozenset[datetime], Retired()] = TWO_TIMES,
-        deleted: Annotated[datetime, Retired()] = NIGHT,
-    ) -> None:
-        pass
-
-
-class Diary(_Diary, name="diary"):
-    """Its record has times: the defaults of an added, a retired and a deleted argument."""
 
     @command
     def plan(self, after: float) -> None:
@@ -309,29 +282,6 @@ class Shelf:
     label: str = field(default="", compare=False)
 
 
-class Wrap(BaseModel):
-    paper: Kind = Kind.GIFT
-    ribbons: list[tuple[str, int]] = []
-
-
-class Size(NamedTuple):
-    width: int
-    height: int
-
-
-@dataclass
-class Line:
-    sku: str
-    wrap: Wrap | Size | None = None
-
-
-@dataclass
-class RetiringLine:
-    __tag__ = "Line"
-    sku: str
-    wrap: Annotated[Wrap | Size | None, Retired()] = None
-
-
 @dataclass
 class Position:
     """The calls have had this class without a tag, and with one more field."""
@@ -340,7 +290,9 @@ class Position:
     sku: str
 
 
-class _Kiosk(Machine, name="kiosk", **listing(events=[Sold], rejections=[SoldOut])):
+class Kiosk(Machine, name="kiosk", events=[Sold], rejections=[SoldOut]):
+    """Its description has all that the spec of 0.12.0 lacks, and its history a deleted field."""
+
     shelves: dict[Shelf, int] = {}
 
     def _sell(self, sku: str, count: int) -> Sold:
@@ -355,24 +307,6 @@ class _Kiosk(Machine, name="kiosk", **listing(events=[Sold], rejections=[SoldOut
     @query
     def total(self) -> int:
         return self.shelves[Shelf(1)]
-
-
-class FirstKiosk(_Kiosk, name="kiosk"):
-    @command
-    def sell(self, line: Line, count: PositiveInt, after: float = 0) -> Sold:
-        if after:
-            self.schedule(FirstKiosk.sell(line, 100), after=after, key="sale")
-        return self._sell(line.sku, count)
-
-
-class SecondKiosk(_Kiosk, name="kiosk"):
-    @command
-    def sell(self, line: RetiringLine, count: PositiveInt, after: float = 0) -> Sold:
-        return self._sell(line.sku, count)
-
-
-class Kiosk(_Kiosk, name="kiosk"):
-    """Its description has all that the record of 0.12.0 lacks, and its history a deleted field."""
 
     @command
     def sell(self, line: Position, count: PositiveInt, after: float = 0) -> Sold:

@@ -1,35 +1,33 @@
 """What a group of mosaik 0.12.0 had is still there after its backups were converted and restored."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime
+import time
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from datetime import UTC
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
 import mosaik.machines
-from mosaik import Client, Network
-from mosaik.admin.convert import choice, log, old_formats, spec, tags, times
-from mosaik.collections import Cell, Dict, OpenOptions, PriorityQueue, Set, Vec
+from mosaik import Client, ConsensusConfig, Group, Network, TooManyKeys
 from mosaik.coordination import watch
-from mosaik.encoding.codec import Codec
-from mosaik.encoding.wire_type import extended
 from mosaik.errors import (
     CommandFailed,
     Compacted,
-    GroupTerminated,
-    IdempotencyConflict,
     MosaikError,
     OutcomeUnknown,
     Rejected,
+    RejectionUnavailable,
     ResultUnavailable,
 )
-from mosaik.machines import KeyValue
+from mosaik.machines import Counter, KeyValue, StateMachine
 from mosaik.machines.key_value import Get, Put
 from mosaik.machines.machine.sweeps import planning
 from mosaik.replica.apply.versions.deferral import Deferrals
-from mosaik.schema.spec import contents_of
-from tests.admin.convert.machines import (
+from tests.golden import unpack
+from tests.golden.converted.machines import (
     ALONE,
     DELAY,
     ITEM,
@@ -53,45 +51,69 @@ from tests.admin.convert.machines import (
     expected_notes,
     key_of,
 )
-from tests.admin.convert.support import (
-    THREE,
-    AnyGroup,
-    acknowledged,
-    convert_and_restore,
-    join,
-    restored_node,
-)
-from tests.planting import Bug, bug, edits, replaces
+from tests.planting import edits
 
 #: A plain machine gets a zoned time as its instant, in both releases.
 NIGHT_IN_UTC: Final = NIGHT.astimezone(UTC)
+#: As in the configuration files of the three members that ran "shop" and "kv".
+THREE: Final = ConsensusConfig(bootstrap_expect=3, election_timeout=4)
+#: How many numbered writes each of those groups was sent, and how many of the first it acknowledged.
+SENT: Final = 24
+ACKNOWLEDGED: Final = 18
+#: The Unix time at which they had stopped.
+STOPPED_AT: Final = 1_798_811_786
+
+AnyGroup = Group[Any, Any, Any]
 
 
-async def check_writes(*members: str) -> None:
-    convert_and_restore(*members)
-    known = acknowledged()
+@pytest.fixture(autouse=True)
+def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    unpack("converted")
+
+
+@asynccontextmanager
+async def restored_node(*, are_timers_due: bool = True) -> AsyncGenerator[Network]:
+    """Start the restored node while its idempotency keys are valid, whatever the date is today."""
+    now = time.time
+    shift = STOPPED_AT + (2 * DELAY if are_timers_due else 0) - now()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(time, "time", lambda: now() + shift)
+        patch.setattr(time, "time_ns", lambda: int((now() + shift) * 1e9))
+        async with Network(NETWORK, data_dir="converted") as network:
+            yield network
+
+
+async def join(
+    network: Network,
+    name: str,
+    machine: StateMachine[Any, Any, Any],
+    config: ConsensusConfig = ALONE,
+) -> AnyGroup:
+    builder = network.groups().with_key(key_of(name)).with_consensus_config(config)
+    group = builder.with_state_machine(machine).with_log_storage("sqlite").join()
+    await group.when().online()
+    return group
+
+
+async def test_acknowledged_writes_stay_with_their_results() -> None:
     async with restored_node(are_timers_due=False) as network:
         shop = await join(network, "shop", Shop(), THREE)
         kv = await join(network, "kv", KeyValue(), THREE)
-        assert known.orders.keys() <= (await shop.query(Shop.indexed())).keys()
-        for number, revision in known.puts.items():
+        assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()
+        for revision, number in enumerate(range(ACKNOWLEDGED), 2):
             item = await kv.query(Get(str(number)))
             assert item is not None
             assert item.revision == revision
             repeated = await kv.execute(Put(str(number), b"value"), idempotency_key=str(number))
             assert repeated.result == revision
         # The callers of the other writes never learned the outcome, and repeat them too.
-        for number in range(known.sent):
+        for number in range(SENT):
             placed = await shop.execute(Shop.place(number, NIGHT), idempotency_key=str(number))
-            first = Receipt(known.orders.get(number, placed.result.count), TIMES["second 02:30"])
+            count = number + 1 if number < ACKNOWLEDGED else placed.result.count
+            first = Receipt(count, TIMES["second 02:30"])
             assert repr(placed.result) == repr(first)
-        assert await shop.query(Shop.count()) == known.sent
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("members", ["sqlite lmdb", "sqlite rocksdb"])
-async def test_any_majority_keeps_acknowledged_writes_and_their_results(members: str) -> None:
-    await check_writes(*members.split())
+        assert await shop.query(Shop.count()) == SENT
 
 
 async def open_shop(shop: AnyGroup) -> list[tuple[str, str]]:
@@ -108,8 +130,7 @@ async def open_shop(shop: AnyGroup) -> list[tuple[str, str]]:
     return sorted(await shop.query(Shop.all_notes()))
 
 
-async def check_timers_and_tasks() -> None:
-    convert_and_restore("sqlite", "lmdb", "rocksdb")
+async def test_each_timer_and_task_runs_once_with_its_zone() -> None:
     async with restored_node() as network:
         shop = await join(network, "shop", Shop(), THREE)
         assert len(await shop.tasks.list(state="failed")) == 4
@@ -117,12 +138,8 @@ async def check_timers_and_tasks() -> None:
         assert (await shop.query(Shop.indexed()))[0].stamp == repr(NIGHT)
 
 
-async def test_each_timer_and_task_runs_once_with_its_zone() -> None:
-    await check_timers_and_tasks()
-
-
-async def check_settings() -> None:
-    convert_and_restore("lmdb", "rocksdb")
+@pytest.mark.slow
+async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key() -> None:
     async with restored_node(are_timers_due=False) as network:
         shop = await join(network, "shop", Shop(), THREE)
         assert (shop.settings.read_lease, shop.settings.max_voters) == (0.25, THREE.max_voters)
@@ -140,13 +157,7 @@ async def check_settings() -> None:
 
 
 @pytest.mark.slow
-async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key() -> None:
-    await check_settings()
-
-
-@pytest.mark.slow
 async def test_empty_member_fetches_the_converted_state() -> None:
-    convert_and_restore("lmdb", "rocksdb")
     async with restored_node(are_timers_due=False) as network:
         first = await join(network, "shop", Shop(), THREE)
         async with Network(NETWORK, data_dir="second", bootstrap=network.addresses) as other:
@@ -155,20 +166,7 @@ async def test_empty_member_fetches_the_converted_state() -> None:
             assert await second.timers.list() == await first.timers.list()
 
 
-def encoded_default(of: Any, value: object) -> bytes:
-    return Codec[Any](extended(of)).encode_canonical(value, keep_zones=True)
-
-
-async def check_diary() -> None:
-    snapshot = convert_and_restore("diary").logs[0].header.snapshot
-    assert snapshot is not None
-    recorded = contents_of(snapshot.metadata.machine)
-    deleted = recorded.history.deleted_arguments["note"]["deleted"].slot.retired
-    assert deleted is not None
-    assert deleted.default == encoded_default(datetime, NIGHT)
-    assert recorded.defaults.arguments["note.added"] == encoded_default(
-        frozenset[datetime], TWO_TIMES
-    )
+async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_meaning() -> None:
     async with restored_node() as network:
         diary = await join(network, "diary", Diary())
         for key in "early", "late":
@@ -180,12 +178,7 @@ async def check_diary() -> None:
         assert await diary.query(Diary.read()) == (sorted(map(repr, TWO_TIMES)), 2 * events)
 
 
-async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_meaning() -> None:
-    await check_diary()
-
-
-async def check_kiosk() -> None:
-    convert_and_restore("kiosk")
+async def test_results_rejections_and_a_deleted_field_keep_their_meaning() -> None:
     async with restored_node() as network:
         kiosk = await join(network, "kiosk", Kiosk())
         tea, sold = Position("tea"), Sold("tea", Kind.SOLD)
@@ -208,12 +201,7 @@ async def check_kiosk() -> None:
         assert (await next_event).value == sold
 
 
-async def test_results_rejections_and_a_deleted_field_keep_their_meaning() -> None:
-    await check_kiosk()
-
-
 async def test_plain_machine_without_snapshots_replays_the_same_commands() -> None:
-    convert_and_restore("ledger")
     async with restored_node() as network:
         ledger = await join(network, "ledger", SecondLedger())
         repeated = await ledger.execute(Booking(NIGHT, LOOKALIKE), idempotency_key="first")
@@ -224,7 +212,6 @@ async def test_plain_machine_without_snapshots_replays_the_same_commands() -> No
 
 @pytest.mark.slow
 async def test_purged_group_keeps_its_keys_and_only_the_later_results() -> None:
-    convert_and_restore("purged")
     async with restored_node() as network:
         shop = await join(network, "purged", Shop())
         with pytest.raises(OutcomeUnknown):  # 0.12.0 did not keep whether it was rejected.
@@ -233,108 +220,36 @@ async def test_purged_group_keeps_its_keys_and_only_the_later_results() -> None:
         assert await open_shop(shop) == [it for it in expected_notes() if it[0].startswith("late")]
 
 
-async def check_leased_keys(name: str = "memory") -> None:
-    convert_and_restore(name)
+async def test_group_in_memory_keeps_the_keys_of_its_leases() -> None:
     async with restored_node(are_timers_due=False) as network:
         kv = await join(network, "memory", KeyValue())
         assert await kv.query(Get("early")) is not None
-        assert name != "memory" or await kv.query(Get("late")) is not None
+        assert await kv.query(Get("late")) is not None
 
 
-async def test_group_in_memory_keeps_the_keys_of_its_leases() -> None:
-    await check_leased_keys()
-
-
-async def test_collections_keep_their_elements() -> None:
-    convert_and_restore("collections")
-    async with restored_node() as network:
-        options: OpenOptions = {"key": key_of("all"), "storage": "sqlite", "consensus": ALONE}
-        bookings = Dict.writer(network, "dict", str, Booking, **options)
-        numbers = Vec.writer(network, "vec", int, **options)
-        texts = Set.writer(network, "set", str, **options)
-        cell = Cell.writer(network, "cell", float, **options)
-        queue = PriorityQueue.writer(network, "queue", int, str, bytes, **options)
-        for each in bookings, numbers, texts, cell, queue:
-            await each.when().online()
-        assert {**bookings} == {"early": Booking(NIGHT, LOOKALIKE), "late": Booking(NIGHT, "")}
-        assert ([*numbers], [*texts], cell.get()) == ([0, 1, 2], [LOOKALIKE], 1.5)
-        assert queue["job"] == b"work"
-
-
-BUGS: Final[list[tuple[Bug, Callable[[], Awaitable[None]]]]] = [
-    (
-        bug("leaves times unconverted", replaces(times._in_scalar, lambda part, value: value)),
-        check_timers_and_tasks,
-    ),
-    (
-        bug(
-            "converts whatever looks like a time",
-            edits(times._in_scalar, "cls.__name__ not in _kinds_of(part)", "False"),
-        ),
-        check_timers_and_tasks,
-    ),
-    (
-        bug("drops the fold", edits(times._read_noted, "int(fold)", "0")),
-        check_timers_and_tasks,
-    ),
-    (
-        bug("chooses a stale log", edits(choice.choose_copy, "choose_newest(eligible)", "logs[0]")),
-        lambda: check_writes("sqlite", "lmdb"),
-    ),
-    (
-        bug("accepts a minority", edits(choice.choose_copy, "<= len(voters) // 2", "< 1")),
-        lambda: check_writes("sqlite"),
-    ),
-    (
-        bug("drops the read lease", edits(old_formats._Settings.converted, "units - 1", "0")),
-        check_settings,
-    ),
-    (
-        bug(
-            "leaves a retired default",
-            replaces(spec._with_new_default, lambda deleted, path, times: deleted),
-        ),
-        check_diary,
-    ),
-    (
-        bug(
-            "forgets deleted fields",
-            edits(spec.convert_spec, "contents.deleted_arguments", "{}"),
-        ),
-        check_kiosk,
-    ),
-    (
-        bug(
-            "names no fields of a rejection", replaces(tags._fields_of, lambda old, definition: [])
-        ),
-        check_kiosk,
-    ),
-    (
-        bug("leaves a default unsorted", edits(times._in_part, "items.sort()", "pass")),
-        check_diary,
-    ),
-    (
-        bug("leaves the tags of results", replaces(tags._convert_token, lambda token: token)),
-        check_diary,
-    ),
-    (
-        bug(
-            "replays leases after a new checksum",
-            edits(log.LogConverter.convert, "if is_key_value and", "if False and"),
-        ),
-        lambda: check_leased_keys("leases-without-snapshot"),
-    ),
-]
+async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit() -> None:
+    async with restored_node(are_timers_due=False) as network:
+        group = await join(network, "keys", Counter())
+        credential = key_of("keys").issue("web", role="write")
+        web = Client(NETWORK, bootstrap=network.addresses, key=credential, machine=Counter())
+        async with web:
+            for number in range(1, 11):
+                repeat = await web.execute(Counter.Increment(1), idempotency_key=str(number))
+                assert repeat.result == number
+            with pytest.raises(TooManyKeys):
+                await web.execute(Counter.Increment(1), idempotency_key="new")
+        assert await group.query(Counter.Value()) == 10
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("planted", "check"), BUGS, ids=[each.name for each, _ in BUGS])
-async def test_planted_bug_loses_something(
-    planted: Bug, check: Callable[[], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    planted.plant(monkeypatch)
-    with pytest.raises((AssertionError, GroupTerminated, IdempotencyConflict, ResultUnavailable)):
-        await check()
+async def test_repeat_after_a_later_purge_learns_whether_it_was_rejected() -> None:
+    async with restored_node(are_timers_due=False) as network:
+        kiosk = await join(network, "kiosk", Kiosk())
+        await kiosk.purge()
+        with pytest.raises(ResultUnavailable):
+            await kiosk.execute(Kiosk.sell(Position("tea"), 1, DELAY), idempotency_key="early")
+        with pytest.raises(RejectionUnavailable):
+            await kiosk.execute(Kiosk.sell(Position("sold out"), 1), idempotency_key="early out")
 
 
 @pytest.mark.slow
@@ -351,8 +266,7 @@ async def test_query_waits_while_a_large_index_is_built_again(
     monkeypatch.setattr(Deferrals, "on_query_failed", note)
     edits(planning.index_sweeps, "needs_slices(rows, source)", "True").plant(monkeypatch)
     edits(planning.start_sweeps, "now_ms + 1,", "now_ms + 1000,").plant(monkeypatch)
-    convert_and_restore("lmdb", "rocksdb")
     async with restored_node(are_timers_due=False) as network:
         shop = await join(network, "shop", Shop(), THREE)
-        assert acknowledged().orders.keys() <= (await shop.query(Shop.indexed())).keys()
+        assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()
     assert failed
