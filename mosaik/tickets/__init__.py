@@ -24,6 +24,7 @@ from mosaik.tickets.keys.algorithms import (
     Hs256,
     Hs384,
     Hs512,
+    Rs256,
     load_signing_key,
     load_verifying_key,
 )
@@ -47,6 +48,7 @@ __all__ = [
     "InvalidTicket",
     "Jwt",
     "JwtTicketBuilder",
+    "Rs256",
     "SigningKey",
     "Ticket",
     "TicketValidator",

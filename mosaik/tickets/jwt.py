@@ -72,7 +72,7 @@ class Jwt:
     raises `ConfigError` for a name that is not a string. Durations are seconds or a `timedelta`.
 
     With an HMAC key (`Hs256` and others), every node that verifies tickets can also issue them.
-    With an ECDSA or EdDSA key, only the holder of the signing key can.
+    With an ECDSA, EdDSA or RSA key, only the holder of the signing key can.
 
     Tickets are public, because discovery gossips them. Only the `sub` claim prevents another peer
     from reusing a ticket: by default it must equal the id of the presenting peer.

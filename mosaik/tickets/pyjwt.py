@@ -84,4 +84,6 @@ def decode_jwk(members: dict[str, Any], algorithm: str, problem: str) -> Any:
 def encode_jwk(material: Any, algorithm: str) -> dict[str, str]:
     """Return the JWK members that describe the key material."""
     require_pyjwt()
-    return _jws(algorithm).get_algorithm_by_name(algorithm).to_jwk(material, as_dict=True)
+    members = _jws(algorithm).get_algorithm_by_name(algorithm).to_jwk(material, as_dict=True)
+    members.pop("key_ops", None)  # PyJWT adds this list to RSA keys only.
+    return members

@@ -21,6 +21,7 @@ from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_
 
 import msgspec
 import pytest
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicNumbers
 
 import mosaik
 from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, Table, tickets
@@ -71,6 +72,7 @@ SAMPLES: dict[Any, Any] = {
         StorageURL.parse("sqlite:///log.db?mode=fast"),
         SnapshotPolicy(entries=7, url="memory"),
         StoredLog([seal(EntryKind.NOOP, 4, 1, 0, b"", 9)], LogId(1, 3, 9)),
+        tickets.Rs256(tickets.Rs256._encode(RSAPublicNumbers(65537, 2**2047 + 1).public_key())),
         ENTRY,
         ENTRY.sign(SECRET),
         *(kind.random().verifying_key() for kind in SIGNING),

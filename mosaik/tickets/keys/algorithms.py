@@ -1,4 +1,4 @@
-"""The key classes of HMAC and ECDSA (RFC 7518 §3.2, §3.4) and of Ed25519 (RFC 8037), and their detection."""
+"""The key classes of HMAC, RSA and ECDSA (RFC 7518 §3) and of Ed25519 (RFC 8037), and their detection."""
 
 import os
 from collections.abc import Sequence
@@ -6,13 +6,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
     PrivateFormat,
     PublicFormat,
+    load_der_public_key,
 )
 
 from mosaik._util.secret_file import KeyFile
@@ -35,6 +37,9 @@ _D: Final = -121665 * pow(121666, -1, _P) % _P
 #: The y coordinates of the eight points of order 1, 2, 4 and 8.
 _ORDER_8_Y: Final = 0x05FC536D880238B13933C6D305ACDFD5F098EFF289F4C345B027B2C28F95E826
 _SMALL_ORDER_Y: Final = (1, _P - 1, 0, _ORDER_8_Y, _P - _ORDER_8_Y)
+#: RFC 7518 §3.3 sets the minimum. The maximum bounds the time that a forged ticket costs.
+_MIN_RSA_BITS: Final = 2048
+_MAX_RSA_BITS: Final = 8192
 
 
 class HsKey(VerifyingKey, SigningKey):
@@ -112,7 +117,7 @@ def _public_bytes(material: ec.EllipticCurvePublicKey | Ed25519PublicKey) -> byt
 
 
 class PublicKey(VerifyingKey):
-    """The public half of an ECDSA or Ed25519 key pair."""
+    """The public half of an ECDSA, Ed25519 or RSA key pair."""
 
     __slots__ = ()
     kty = "EC"
@@ -276,10 +281,47 @@ class EdDsaSigningKey(PrivateKey[EdDsa]):
     _verifying_class = EdDsa
 
 
+class Rs256(PublicKey):
+    """A verifying key for RSASSA-PKCS1-v1_5 with SHA-256: a SubjectPublicKeyInfo in DER.
+
+    It verifies the tickets of an identity provider. mosaik does not sign with RSA.
+
+    Raises:
+        ConfigError: The bytes are not an RSA public key of 2,048 to 8,192 bits.
+    """
+
+    __slots__ = ()
+    algorithm, _size = "RS256", 0
+    kty = "RSA"
+    _invalid_jwk = "'n' or 'e' of the JWK is missing or invalid"
+
+    @classmethod
+    def _decode(cls, raw: bytes) -> rsa.RSAPublicKey:
+        invalid = f"{cls.__name__}: not a valid RSA public key; the raw form is DER"
+        try:
+            parsed = load_der_public_key(raw)
+            if not isinstance(parsed, rsa.RSAPublicKey):
+                raise ConfigError(invalid)
+            # This checks the exponent. With an exponent of 1, anyone could sign.
+            key = parsed.public_numbers().public_key()
+        except (ValueError, UnsupportedAlgorithm):
+            raise ConfigError(invalid) from None
+        if not _MIN_RSA_BITS <= key.key_size <= _MAX_RSA_BITS:
+            raise ConfigError(
+                f"{cls.__name__}: the key has {key.key_size} bits; give the issuer a key of "
+                f"{_MIN_RSA_BITS} to {_MAX_RSA_BITS} bits"
+            )
+        return key
+
+    @classmethod
+    def _encode(cls, material: rsa.RSAPublicKey) -> bytes:
+        return material.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+
+
 K = TypeVar("K", bound=Key)
 
 _HMAC: Final = (Hs256, Hs384, Hs512)
-_VERIFYING: Final[Sequence[type[VerifyingKey]]] = (*_HMAC, Es256, Es384, Es512, EdDsa)
+_VERIFYING: Final[Sequence[type[VerifyingKey]]] = (*_HMAC, Es256, Es384, Es512, EdDsa, Rs256)
 _SIGNING: Final[Sequence[type[SigningKey]]] = (
     *_HMAC,
     Es256SigningKey,
@@ -324,6 +366,8 @@ def _load(path: str | Path, classes: Sequence[type[K]], allow_group_access: bool
     if content.startswith(b"{"):
         members = parse_jwk(name, content)
         kind = members.get("alg" if members.get("kty") == "oct" else "crv")
+        if members.get("kty") == Rs256.kty:  # Some providers state no alg.
+            kind = members.get("alg", Rs256.algorithm)
         is_secret = bool({"k", "d"} & members.keys())
     else:
         _, kind, is_secret = parse_pem(name, content)
@@ -336,5 +380,5 @@ def _load(path: str | Path, classes: Sequence[type[K]], allow_group_access: bool
             return parse_key_file(key_class, path, content)
     raise ConfigError(
         f"{name} holds an unsupported type of key; use {', '.join(c.algorithm for c in classes)}. "
-        "A JWK must state kty and either crv or, for HMAC, alg"
+        "A JWK must state kty, and also crv for a curve or alg for HMAC"
     )

@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final, NoReturn, Self, TypeVar
 import msgspec
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from mosaik._util.secret_file import KeyFile, write_new_file
 from mosaik.errors import ConfigError
@@ -44,7 +44,7 @@ class Key(ABC):
     """A ticket key of one algorithm.
 
     Args:
-        raw: The key in raw form, of exactly the size that the algorithm requires.
+        raw: The key in raw form, as its class describes it.
         kid: The key id (RFC 7515 §4.1.4), 1 to 128 printable characters. A key with an id is not
             tried on tokens that carry a different id.
 
@@ -67,7 +67,7 @@ class Key(ABC):
     crv: ClassVar[str | None] = None
     #: Whether the key can sign and must therefore be kept secret.
     is_secret: ClassVar[bool] = False
-    #: Size and description of the raw form.
+    #: Size and description of the raw form. The size is 0 if it varies.
     _size: ClassVar[int]
     _form: ClassVar[str]
     #: What is wrong with a JWK that PyJWT rejects.
@@ -78,10 +78,10 @@ class Key(ABC):
         untyped: Any = raw
         if not isinstance(untyped, bytes):
             raise ConfigError(
-                f"{name} takes {self._size} bytes, not {type(raw).__name__}; "
+                f"{name} takes {self._size or 'DER'} bytes, not {type(raw).__name__}; "
                 "use hex(), pem(), jwk() or from_file() for other forms"
             )
-        if len(raw) != self._size:
+        if self._size and len(raw) != self._size:
             raise ConfigError(f"{name} takes {self._form} of {self._size} bytes, not {len(raw)}")
         if self.is_secret and not any(raw):
             raise ConfigError(f"{name}: an all-zero key is not secret; use {name}.random()")
@@ -130,7 +130,7 @@ class Key(ABC):
         for member, expected in (("kty", cls.kty), ("crv", cls.crv), ("alg", cls.algorithm)):
             if members.get(member) != expected:
                 raise ConfigError(f"{name} takes a JWK whose {member} is {expected}")
-        if cls.crv is not None:
+        if cls.kty != "oct":
             cls._require_half(is_secret="d" in members)
         raw = cls._encode(decode_jwk(members, cls.algorithm, f"{name}: {cls._invalid_jwk}"))
         try:
@@ -172,7 +172,7 @@ class Key(ABC):
         Raises:
             ConfigError: The file exists or cannot be created, or a JWK needs PyJWT and it is missing.
         """
-        is_pem = self.crv is not None and self.kid is None
+        is_pem = self.kty != "oct" and self.kid is None
         text = self.to_pem() if is_pem else json.dumps(self.to_jwk(), indent=2) + "\n"
         write_new_file(path, FILE_KIND, text.encode(), mode=0o600 if self.is_secret else 0o644)
 
@@ -197,9 +197,10 @@ class Key(ABC):
 
     @classmethod
     def _raw_from_pem(cls, text: str | bytes) -> bytes:
-        material, curve, is_secret = parse_pem(cls.__name__, text)
-        if curve != cls.crv:
-            raise ConfigError(f"{cls.__name__}: the PEM key is not on curve {cls.crv}")
+        material, kind, is_secret = parse_pem(cls.__name__, text)
+        if kind != (cls.crv or cls.algorithm):
+            expected = f"on curve {cls.crv}" if cls.crv else f"an {cls.kty} key"
+            raise ConfigError(f"{cls.__name__}: the PEM key is not {expected}")
         cls._require_half(is_secret=is_secret)
         return cls._encode(material)
 
@@ -208,7 +209,8 @@ class Key(ABC):
         """Refuse the wrong half of a key pair."""
         if is_secret and not cls.is_secret:
             raise ConfigError(
-                f"{cls.__name__}: this is a signing key; give nodes only its verifying_key()"
+                f"{cls.__name__}: this is a signing key; give nodes only its verifying_key(), "
+                "or the output of: openssl pkey -pubout -in FILE"
             )
         if cls.is_secret and not is_secret:
             raise ConfigError(f"{cls.__name__}: this is a verifying key, which cannot sign")
@@ -294,7 +296,7 @@ def _check_kid(kid: object) -> str | None:
 
 
 def parse_pem(name: str, text: object) -> tuple[Any, str | None, bool]:
-    """Return the one key in a PEM text, its curve if that is supported, and whether it is secret."""
+    """Return the one key in a PEM text, its `_kind_of`, and whether it is secret."""
     raw = _to_bytes(name, "PEM text", text)
     if len(_PEM_KEY.findall(raw)) > 1:  # `cryptography` would silently use the first
         raise ConfigError(f"{name}: the PEM text holds several keys; put each in its own file")
@@ -312,10 +314,13 @@ def parse_pem(name: str, text: object) -> tuple[Any, str | None, bool]:
         raise ConfigError(
             f"{name}: not a valid PEM key of a supported type; PEM starts with -----BEGIN"
         ) from None
-    return material, _curve_name(material), is_secret
+    return material, _kind_of(material), is_secret
 
 
-def _curve_name(material: object) -> str | None:
+def _kind_of(material: object) -> str | None:
+    """Return a key's curve, or its algorithm if it has no curve. None means that it is not supported."""
+    if isinstance(material, rsa.RSAPublicKey | rsa.RSAPrivateKey):
+        return "RS256"
     if isinstance(material, ec.EllipticCurvePublicKey | ec.EllipticCurvePrivateKey):
         return next((crv for crv, each in CURVES.items() if each.name == material.curve.name), None)
     is_ed25519 = isinstance(material, ed25519.Ed25519PublicKey | ed25519.Ed25519PrivateKey)

@@ -116,7 +116,7 @@ CONTENTS: dict[str, str | bytes] = {
     "a duplicate kty": '{"kty": "oct", "kty": "EC"}',
     "a certificate": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
     "an oversized file": "x" * 20_000,
-    **OTHER_PEMS,
+    **{name: pem for name, pem in OTHER_PEMS.items() if name != "rsa public"},
 }
 
 
