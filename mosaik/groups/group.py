@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final, Generic, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Final, Generic, NoReturn, Self, TypeVar, Unpack, cast, overload
 
 from mosaik._util.loops import require_loop
 from mosaik._util.spans import has_span
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, Rejected
 from mosaik.groups.importing import ROW_TIMEOUT, Import, ImportTarget
+from mosaik.groups.leadership import run_while_leader
 from mosaik.groups.tasks import Tasks
 from mosaik.groups.timers import Timers
 from mosaik.groups.when import When
@@ -117,6 +118,7 @@ class Group(Generic[C, Q, R]):
         """True if this node believes that it is the leader.
 
         A leader that is cut off learns of its successor only later, so do not use this as a lock.
+        `while_leader` runs work with a fencing token.
         """
         return self.leader == self._running.node.peer
 
@@ -171,6 +173,35 @@ class Group(Generic[C, Q, R]):
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""
         require_loop(self._loop, self)
         return When(self._running.state, self._running.node.peer)
+
+    async def while_leader(self, work: Callable[[int], Awaitable[object]]) -> NoReturn:
+        """Run ``work(token)`` once in each term that this node leads, until this call is cancelled.
+
+        The work starts when this node leads and has applied all that earlier leaders committed. It is
+        cancelled when the node steps down or begins to close the group. Its cleanup is awaited before it
+        starts again, and before this call ends.
+
+        The work of a leader that is cut off or paused can overlap with its successor's. Send the token
+        with each write to another system, and let that system refuse a lower one than it has seen.
+
+        An exception of the work ends this call, but not the node's leadership. Close the group then, so
+        that another node takes over.
+
+        Args:
+            work: An asynchronous function. Its argument is the fencing token, which is the Raft term.
+                Tokens rise within one cluster. They start over if a group in memory is lost.
+
+        Raises:
+            ConfigError: ``work`` is not a function.
+            GroupTerminated: The group has ended on this node, or this handle was already closed.
+        """
+        self._require_open()
+        if not callable(work):
+            raise ConfigError(
+                f"while_leader takes an async function, not {type(work).__name__}; "
+                "write while_leader(work), without calling work"
+            )
+        await run_while_leader(self._running.state, work)
 
     @overload
     def execute(

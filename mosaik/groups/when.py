@@ -118,7 +118,10 @@ class When:
         return _not_none(self._state.leader.until(lambda leader: leader is not None))
 
     def leader_changed(self) -> Pending[PeerId]:
-        """Wait for a leader other than the one at the time of the call, and return its id."""
+        """Wait for a leader other than the one at the time of the call, and return its id.
+
+        The loss of a leader is no such change. To act only while this node leads, use `Group.while_leader`.
+        """
         before = self._state.leader.value
         return _not_none(self._state.leader.until(lambda now: now is not None and now != before))
 

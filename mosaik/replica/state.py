@@ -64,6 +64,7 @@ class GroupState:
         position_waits: The waits for a position in that cluster's log, as an ordered set.
         log_cluster: The id of the cluster whose log this node holds now, or empty. Unlike ``cluster``, it
             is known after a restart without a quorum.
+        leading_term: The term that this node leads, once it has been online in it; otherwise 0.
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
@@ -84,6 +85,7 @@ class GroupState:
         self.position_waits: WeakKeyDictionary[Pending[Any], None] = WeakKeyDictionary()
         self.log_cluster: Watch[bytes] = Watch(b"")
         self.leader: Watch[PeerId | None] = Watch(None)
+        self.leading_term: Watch[int] = Watch(0)
         self.online: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
         self.term = 0
@@ -113,6 +115,7 @@ class GroupState:
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""
         self.leader.end(error)
+        self.leading_term.end(error)
         self.online.end(error)
         self.voter.end(error)
         self.applied.end(error)
@@ -147,6 +150,8 @@ class StatePublisher:
         self._leader: Replica | None = None
         #: The node is online once it has applied this index. 0 while it has no usable leader.
         self._catch_up_index = 0
+        #: The term in which this node is the leader, online or not; otherwise 0.
+        self._elected_term = 0
         self._is_suspended = False
         self._is_held = False
         #: The leader and term that were recorded last, and the last term of this node's campaigns.
@@ -164,6 +169,7 @@ class StatePublisher:
             self._leader = leader
             state.leader.set(PeerId.from_bytes(leader.peer) if leader is not None else None)
         state.term, state.write_blocker = view.term, write_blocker
+        self._elected_term = view.term if view.is_leader else 0
         if view.bootstrapped:
             state.cluster.set(view.cluster_id)
         state.log_cluster.set(view.cluster_id if view.last_index > 1 else b"")  # 1 is a proposal.
@@ -275,10 +281,14 @@ class StatePublisher:
         online = self._state.online
         is_caught_up = 0 < self._catch_up_index <= self._state.applied.value
         online.set(is_caught_up and not self._is_suspended and (online.value or not self._is_held))
+        leading = self._state.leading_term
+        if leading.value != self._elected_term:
+            leading.set(self._elected_term if online.value else 0)
 
     def on_detached(self) -> None:
         """Report the node as offline and leaderless while its store is being reopened."""
         self._leader = None
+        self._elected_term = 0
         self._state.leader.set(None)
         self._state.voter.set(False)
         self._catch_up_index = 0

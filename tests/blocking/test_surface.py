@@ -27,7 +27,7 @@ ASYNC_MODULES: Final = (
 )
 #: Members that hand out objects of the event loop, or that only the library calls.
 ONLY_ASYNC: Final = {
-    "Group": {"bonds"},
+    "Group": {"bonds", "while_leader"},
     "Groups": {"close", "join", "validators"},
     "Network": {"discovery", "register", "transport"},
     "Streams": {"accept", "close", "validators"},
