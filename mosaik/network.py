@@ -340,6 +340,8 @@ class Network:
     def renew_tickets(self, reread: Callable[[], Config] | None = None) -> list[str]:
         """Reload the node's ticket and the issuers' keys from the configured files.
 
+        The node notices a new ticket by itself within a second or two, but not new keys.
+
         A file that is unreadable or invalid is logged, and the previous value stays in use. `reread`
         loads the settings again, in case they now name other files.
 
@@ -350,7 +352,7 @@ class Network:
         if running.tickets is None:
             return []
         group = None if reread is None else lambda: reread().group
-        return running.tickets.reload(running.discovery, group)
+        return running.tickets.reload(group)
 
     def register(self, protocol: str, handler: Handler) -> None:
         """Register the handler for incoming connections of the protocol that a dialing peer names.
@@ -407,7 +409,7 @@ class Network:
             undo.push_async_callback(discovery.close)
             self.register(DISCOVERY_PROTOCOL, discovery.accept)
             if tickets is not None:
-                tickets.publish(discovery)
+                await undo.enter_async_context(tickets.publishing(discovery))
             if etcd is not None:
                 discovery.add_ticket(etcd.client_urls(transport.addresses))
             await discovery.start()
@@ -621,6 +623,7 @@ class _GroupsNode:
         self.consensus: Final = network.config.consensus.settings()
         self.snapshots: Final = network.config.snapshots.settings()
         self._discovery = running.discovery
+        self._tickets = running.tickets
         self.badges: Final = running.discovery.badges
         self.key_uses: Final = running.key_uses
         self.witness_files: Final = network._witness_files  # pyright: ignore[reportPrivateUsage]
@@ -629,6 +632,10 @@ class _GroupsNode:
         self.neighbours: Final = running.discovery.neighbours
         self.add_groups: Final = running.discovery.add_groups
         self.remove_groups: Final = running.discovery.remove_groups
+
+    @property
+    def has_bad_ticket_file(self) -> bool:
+        return self._tickets is not None and self._tickets.has_bad_file
 
     def entry(self) -> SignedPeerEntry:
         return self._discovery.catalog().local()

@@ -273,7 +273,7 @@ groups:
           description: "`mosaik status` says why, and `mosaik task list` shows them."
 
       - alert: MosaikExpiresSoon
-        expr: mosaik_problems{code=~"ticket_expiring|credential_expiring|certificate_expiring|certificate_not_loaded"} > 0
+        expr: mosaik_problems{code=~"ticket_expiring|ticket_not_loaded|credential_expiring|certificate_expiring|certificate_not_loaded"} > 0
         for: 1m
         labels:
           severity: warning

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import string
+import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
@@ -64,7 +65,7 @@ def read_settings(config: Config) -> Settings:
         key=read_key_or_credential(group.key_file, shared),
         timeout=config.clients.timeout,
         identity=read_key_file(Path(path), allow_group_access=shared) if path else None,
-        tickets=lambda: _read_ticket(config.clients.ticket_file or group.ticket_file),
+        tickets=_TicketReader(config.clients.ticket_file or group.ticket_file),
         validators=_configured_validators(config),
     )
 
@@ -136,12 +137,33 @@ def check_addresses(bootstrap: Iterable[str], *, is_tcp: bool, mdns: bool) -> tu
     return addresses
 
 
-def _read_ticket(path: str | None) -> list[Ticket]:
-    if path is None:
-        return []
-    from mosaik.tickets import Jwt
+class _TicketReader:
+    """Reads a ticket file for each connection.
 
-    return [Ticket(Jwt.class_, KeyFile(path, "ticket", limit=MAX_TICKET_SIZE).content.strip())]
+    The file may be half written, or its ticket may not have begun. So the last two other tokens that it held
+    are presented too, until they expire. A member accepts any valid one.
+    """
+
+    def __init__(self, path: str | None) -> None:
+        self._path = path
+        self._tickets: list[Ticket] = []
+
+    def __call__(self) -> list[Ticket]:
+        if self._path is None:
+            return []
+        from mosaik.tickets import Jwt
+        from mosaik.tickets.refresh import is_live_token
+
+        earlier = [each for each in self._tickets if is_live_token(each, time.time())]
+        try:
+            file = KeyFile(self._path, "ticket", limit=MAX_TICKET_SIZE)
+        except ConfigError:
+            if not earlier:
+                raise
+            return sorted(earlier)
+        ticket = Ticket(Jwt.class_, file.content.strip())
+        self._tickets = list(dict.fromkeys((ticket, *earlier)))[:3]
+        return sorted(self._tickets)
 
 
 def _configured_validators(config: Config) -> list[TicketValidator]:

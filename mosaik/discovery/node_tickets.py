@@ -1,18 +1,17 @@
 """The issuer's keys and the ticket file of a configured node. Both can be reloaded while it runs."""
 
+import asyncio
 import logging
-import time
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
 from typing import Final
 
-from mosaik._util.secret_file import KeyFile
 from mosaik.config import GroupSection
-from mosaik.discovery.interface import Discovery
-from mosaik.errors import ConfigError, InvalidTicket
-from mosaik.primitives.peer import PeerEntry
-from mosaik.tickets import Jwt, Ticket, load_verifying_key
+from mosaik.discovery.discovery import DiscoveryService
+from mosaik.discovery.ticket_file import TicketFile
+from mosaik.errors import ConfigError
+from mosaik.tickets import Jwt, load_verifying_key
 from mosaik.tickets.keys.base import VerifyingKey
-from mosaik.tickets.token import MAX_TOKEN, JwtHeader
 
 _logger = logging.getLogger("mosaik.node")
 
@@ -27,47 +26,25 @@ class NodeTickets:
         self._group = group
         self._allow_group_access = allow_group_access
         self.validator: Final = build_validator(group, allow_group_access=allow_group_access)
+        self._file: TicketFile | None = None
 
-    def publish(self, discovery: Discovery) -> list[str]:
-        """Read the ticket file and replace the ticket in this node's entry.
-
-        A missing or invalid ticket is only logged and returned, because a node must run once to get the id
-        for which its ticket is issued. An invalid ticket never replaces a valid one.
-        """
-        path, me = self._group.ticket_file, discovery.me()
-        if path is None:
-            return []
-        remedy = (
-            f"write a ticket for {me.peer} to {path}, and run `mosaik reload` or call "
-            "renew_tickets()"
-        )
+    @asynccontextmanager
+    async def publishing(self, discovery: DiscoveryService) -> AsyncGenerator[None]:
+        """Put the file's ticket into this node's entry, and follow the file until the exit."""
+        self._file = TicketFile(discovery, self.validator)
+        self._file.load(self._group.ticket_file)
+        following = asyncio.create_task(self._file.follow(), name="mosaik ticket file")
         try:
-            token = KeyFile(path, "ticket", limit=MAX_TOKEN + 2).content.strip()
-        except ConfigError as error:
-            return _logged(f"cannot load this node's ticket: {error}; {remedy}")
-        problems: list[str] = []
-        if reason := self._rejection_reason(token, me):
-            published = [ticket.data for ticket in me.tickets if ticket.class_ == Jwt.class_]
-            if any(not self._rejection_reason(each, me) for each in published):
-                return _logged(f"this node keeps its old ticket: {reason}; {remedy}")
-            problems = _logged(f"peers will reject this node's ticket: {reason}; {remedy}")
-        discovery.replace_ticket(Ticket(Jwt.class_, token))
-        return problems
+            yield
+        finally:
+            following.cancel()
+            await asyncio.wait([following])
 
-    def _rejection_reason(self, token: bytes, me: PeerEntry) -> str:
-        """Return the reason why this node's ticket is invalid, or an empty string if it looks valid."""
-        try:
-            if self.validator is not None:
-                self.validator.validate(token, me, time.time())
-            else:
-                JwtHeader.parse(token)
-        except InvalidTicket as error:
-            return error.reason
-        return ""
+    @property
+    def has_bad_file(self) -> bool:
+        return self._file is not None and bool(self._file.problem)
 
-    def reload(
-        self, discovery: Discovery, read_settings: Callable[[], GroupSection] | None = None
-    ) -> list[str]:
+    def reload(self, read_settings: Callable[[], GroupSection] | None = None) -> list[str]:
         """Reload the issuer's keys and the ticket file. If the keys cannot be read, the old ones stay.
 
         `read_settings` returns the current settings, or raises `ConfigError`. The result has the messages
@@ -77,8 +54,11 @@ class NodeTickets:
         try:
             self._reload_keys(self._group if read_settings is None else read_settings())
         except ConfigError as error:
-            problems = _logged(f"keeping the previous issuer keys: {error}", logging.ERROR)
-        return problems + self.publish(discovery)
+            problems.append(f"keeping the previous issuer keys: {error}")
+            _logger.error("%s", problems[0])  # noqa: TRY400 - the message says it all
+        if self._file is not None:
+            problems += self._file.load(self._group.ticket_file)
+        return problems
 
     def _reload_keys(self, group: GroupSection) -> None:
         if self.validator is not None:
@@ -94,11 +74,6 @@ class NodeTickets:
         if (group.issuer, group.audience) != (self._group.issuer, self._group.audience):
             _logger.warning("changes to [group] issuer and audience take effect at the next start")
         self._group = group
-
-
-def _logged(problem: str, level: int = logging.WARNING) -> list[str]:
-    _logger.log(level, "%s", problem)
-    return [problem]
 
 
 def _load_issuer_keys(group: GroupSection, allow_group_access: bool) -> list[VerifyingKey]:

@@ -73,6 +73,9 @@ class HostNode(Protocol):
         """The directory that the node shares with its workers, if it has any."""
         ...
 
+    @property
+    def has_bad_ticket_file(self) -> bool: ...
+
     def entry(self) -> SignedPeerEntry: ...
 
     def members(self, group: Digest) -> Iterable[SignedPeerEntry]:

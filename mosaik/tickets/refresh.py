@@ -104,6 +104,12 @@ def parse_token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
         return None
 
 
+def is_live_token(ticket: Ticket, now: float) -> bool:
+    """Return True for a JSON Web Token whose `exp` has not passed. It is not verified."""
+    token = parse_token(ticket)
+    return token is not None and (token[1].exp is None or now < token[1].exp)
+
+
 def _purpose(header: JwtHeader, claims: JwtClaims) -> tuple[JwtHeader, JwtClaims]:
     """Return the parts of a token that stay the same when it is reissued."""
     return header, msgspec.structs.replace(claims, jti=None, exp=None, nbf=None, iat=None)

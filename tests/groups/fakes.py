@@ -94,6 +94,7 @@ class FakeNode:
         self.secret = SecretKey.generate()
         self.peer = self.secret.peer
         self.key_uses = KeyUses()
+        self.has_bad_ticket_file = False
         self.witness_files: WitnessFiles | None = None
         self.badges: Badges = _Credulous(self.peer)
         self.network_id = world.network

@@ -32,7 +32,6 @@ class Settings:
         self.trust("old.pub")
         self.issue(self.old)
         self.tickets = NodeTickets(self.group)
-        self.tickets.publish(node.discovery)
 
     def trust(self, *keys: str) -> None:
         paths = tuple(str(self.directory / key) for key in keys)
@@ -43,7 +42,7 @@ class Settings:
         self.ticket.write_bytes(builder.build(self.node.peer).data)
 
     def renew(self) -> list[str]:
-        return self.tickets.reload(self.node.discovery, lambda: self.group)
+        return self.tickets.reload(lambda: self.group)
 
     @property
     def current_ticket(self) -> bytes:
@@ -52,13 +51,18 @@ class Settings:
 
     def is_valid(self) -> bool:
         """Return True if the node's ticket is valid under the node's own issuer keys."""
-        return not self.tickets._rejection_reason(self.current_ticket, self.node.discovery.me())
+        validator, now = self.tickets.validator, time.time()
+        assert validator is not None
+        end = validator.validate(self.current_ticket, self.node.discovery.me(), now)
+        return not end.is_expired(now)
 
 
 @pytest.fixture
 async def settings(tmp_path: Path) -> AsyncIterator[Settings]:
     net = Net()
-    yield Settings(tmp_path, await net.node())
+    settings = Settings(tmp_path, await net.node())
+    async with settings.tickets.publishing(settings.node.discovery):
+        yield settings
     await net.close()
 
 

@@ -98,6 +98,7 @@ class _SimHost:
         self.peer: Final = transport.peer
         self.network_id: Final = NETWORK_ID
         self.key_uses: Final = KeyUses()
+        self.has_bad_ticket_file = False
         self.witness_files: WitnessFiles | None = None
         self.badges: Final = discovery.badges
         self.durable: Final = True

@@ -13,9 +13,7 @@ from mosaik.replica.telemetry.expiries import ExpiryReport
 from mosaik.services.status.problems.texts import describe
 from mosaik.services.status.reports import GroupReport, Problem
 
-_RENEW_TICKET: Final = (
-    "Write a new ticket to that node's ticket_file and run `mosaik reload`, or call add_ticket()."
-)
+_RENEW_TICKET: Final = "Write a new ticket to that node's ticket_file, or call add_ticket()."
 _RENEW_CREDENTIAL: Final = "Give the client a new one from `mosaik key issue`."
 _RENEW_CERTIFICATE: Final = "Replace the files. The node loads them within seconds."
 #: A member that reports only these is not unhealthy, because they concern only its clients.
@@ -31,6 +29,11 @@ _AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstr
 
 TEXTS: Final = {
     "ticket_expiring": ("warning", "The ticket of {name} expires at {when}.", _RENEW_TICKET),
+    "ticket_not_loaded": (
+        "warning",
+        "This node's ticket_file is unusable. It keeps its previous ticket, if it has one.",
+        "Correct the file before that ticket expires or the node restarts. Its log has the error.",
+    ),
     "credential_expiring": (
         "warning",
         "The credential {name!r} of a connected client expires at {when}.",
@@ -102,6 +105,12 @@ def with_tickets(found: list[Problem], report: GroupReport) -> list[Problem]:
         for each in found
         if not (each.code == "member_unreachable" and (is_own or each.peer in expired))
     ]
+
+
+def ticket_file_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield a problem that peers are not told: 0.13 takes a member with an unknown code for unhealthy."""
+    if running.node.has_bad_ticket_file:
+        yield describe(TEXTS, "ticket_not_loaded")
 
 
 def renewal_problems(running: RunningGroup) -> Iterator[Problem]:

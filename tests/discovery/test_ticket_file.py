@@ -1,0 +1,221 @@
+"""A node follows its ticket file, and no content of that file costs it a good ticket."""
+
+import asyncio
+import os
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+
+import pytest
+
+from mosaik import Network
+from mosaik.client.settings import _TicketReader
+from mosaik.discovery import ticket_file
+from mosaik.discovery.ticket_file import CLOCK_SKEW, TicketFile
+from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS
+from mosaik.services.status.problems.diagnosis import own_problems
+from mosaik.tickets import Jwt, JwtTicketBuilder, Ticket
+from tests.groups.fakes import FAST, KEY
+from tests.planting import Change, edits, returns, skips
+from tests.platforms import needs_posix
+from tests.tickets.forge import ED, ES, OTHER
+from tests.waiting import until
+
+VALIDATOR = Jwt.with_key(ES.verifying_key())
+TICKETS = JwtTicketBuilder(ES).expires_in(3600)
+
+
+class Holder:
+    """A node that has loaded its first ticket. The test decides when it reads the file again."""
+
+    def __init__(self, network: Network, path: Path) -> None:
+        self.peer, self.path = network.peer, path
+        self.discovery = network._started().discovery
+        self.first = self.issue()
+        self.load(VALIDATOR)
+
+    def load(self, validator: Jwt | None) -> None:
+        self.file = TicketFile(self.discovery, validator)
+        assert not self.file.load(str(self.path))
+
+    def issue(self, builder: JwtTicketBuilder = TICKETS) -> Ticket:
+        ticket = builder.claim("jti", os.urandom(8).hex()).build(self.peer)
+        self.path.write_bytes(ticket.data + b"\n")
+        return ticket
+
+    async def poll(self, later: float = 0) -> set[Ticket]:
+        wall_clock = time.time
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(time, "time", lambda: wall_clock() + later)
+            await self.file._poll()
+        return set(self.discovery.me().tickets)
+
+
+@pytest.fixture
+async def holder(tmp_path: Path) -> AsyncIterator[Holder]:
+    async with Network("test") as network:
+        yield Holder(network, tmp_path / "ticket")
+
+
+async def test_new_ticket_replaces_only_that_of_the_file(holder: Holder) -> None:
+    own = JwtTicketBuilder(ED).expires_in(3600).build(holder.peer)
+    holder.discovery.add_ticket(own)
+    new = holder.issue()
+    assert await holder.poll() == {own, new}
+
+
+async def test_bad_file_is_reported_and_displaces_nothing(holder: Holder) -> None:
+    whole = holder.issue().data
+    expired = TICKETS.build(holder.peer, now=5000).data
+    for content in (b"", whole[:50], whole[:-2], whole * 99, expired, TICKETS.build(OTHER).data):
+        holder.path.write_bytes(content)
+        assert await holder.poll() == {holder.first}
+        assert not holder.file.problem, "the write may not have finished"
+        assert await holder.poll() == {holder.first}
+        assert "keeps its old ticket" in holder.file.problem
+        holder.path.write_bytes(holder.first.data)
+        await holder.poll()
+
+
+async def test_bad_file_is_recognized_by_a_validator_in_code(holder: Holder) -> None:
+    holder.load(None)
+    holder.discovery.validators = lambda: [VALIDATOR, Jwt.with_key(ED.verifying_key())]
+    await test_bad_file_is_reported_and_displaces_nothing(holder)
+    await test_new_ticket_replaces_only_that_of_the_file(holder)
+
+
+async def test_ticket_that_cannot_be_verified_displaces_nothing(holder: Holder) -> None:
+    holder.load(None)
+    new = holder.issue()
+    assert await holder.poll() == {holder.first, new}
+
+
+async def test_early_ticket_overlaps_until_it_has_begun_on_every_clock(holder: Holder) -> None:
+    new = holder.issue(TICKETS.not_before(time.time() + 100))
+    assert await holder.poll() == {holder.first, new}
+    assert await holder.poll(later=101) == {holder.first, new}
+    assert await holder.poll(later=101 + CLOCK_SKEW) == {new}
+
+
+async def test_early_tickets_leave_room_for_a_valid_one(holder: Holder) -> None:
+    holder.discovery.validators = lambda: [VALIDATOR]
+    for number in range(MAX_TICKETS_OF_CLASS + 1):
+        holder.issue(TICKETS.not_before(time.time() + 1000 + number))
+        assert holder.first in await holder.poll()
+    new = holder.issue(TICKETS.expires_in(600))
+    assert await holder.poll() == {new}
+
+
+async def test_rejected_ticket_is_used_once_its_key_is_known(holder: Holder) -> None:
+    validator = Jwt.key_set("issuer", ES.verifying_key())
+    holder.load(validator)
+    new = holder.issue(JwtTicketBuilder(ED).expires_in(3600))
+    assert await holder.poll() == {holder.first}
+    validator.replace_keys(ED.verifying_key())
+    assert await holder.poll() == {new}
+
+
+async def test_slow_read_does_not_undo_a_reload(holder: Holder) -> None:
+    def stale(_: str) -> Ticket:
+        return holder.first
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ticket_file, "_read_again", stale)
+        new = holder.issue()
+        asyncio.get_running_loop().call_soon(holder.file.load, str(holder.path))
+        assert await holder.poll() == {new}
+
+
+async def test_client_presents_its_good_ticket_beside_a_bad_file(holder: Holder) -> None:
+    read = _TicketReader(str(holder.path))
+    assert read() == [holder.first]
+    early = holder.issue(TICKETS.not_before(time.time() + 100))
+    assert set(read()) == {holder.first, early}
+    for size in range(4):
+        holder.path.write_bytes(early.data[:size])
+        assert holder.first in read()
+    holder.path.unlink()
+    assert set(read()) == {holder.first, early}
+
+
+@needs_posix("symbolic links")
+async def test_node_follows_a_mounted_secret_and_reports_its_loss(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def mount(version: str) -> None:
+        ticket = TICKETS.claim("jti", version).build(network.peer)
+        (tmp_path / version).mkdir()
+        (tmp_path / version / "ticket").write_bytes(ticket.data)
+        (tmp_path / "..new").symlink_to(version)
+        (tmp_path / "..new").replace(tmp_path / "..data")
+        await until(lambda: network.discovery().me().tickets == (ticket,))
+
+    monkeypatch.setattr(ticket_file, "READ_INTERVAL", 0.05)
+    ES.verifying_key().write_file(tmp_path / "issuer.pub")
+    (tmp_path / "ticket").symlink_to("..data/ticket")
+    (tmp_path / "mosaik.toml").write_text(
+        '[network]\nname = "test"\n[group]\nissuer_keys = ["issuer.pub"]\nticket_file = "ticket"\n'
+    )
+    async with Network.from_config(tmp_path / "mosaik.toml") as network:
+        await mount("1")
+        await mount("2")
+        async with network.groups().with_key(KEY).with_consensus_config(FAST).join() as group:
+            await group.when().online()
+            running = group._running
+            (tmp_path / "..data").unlink()
+            await until(lambda: running.node.has_bad_ticket_file)
+            report = await group.inspect()
+            (problem,) = [each for each in report.problems if each.code == "ticket_not_loaded"]
+            assert report.online
+            assert running.view is not None
+            assert problem not in own_problems(running, running.view), "peers are told these"
+            await mount("3")
+            assert problem not in (await group.inspect()).problems
+    assert caplog.text.count("keeps its old ticket") == 1
+
+
+BUGS: dict[str, tuple[Change, Callable[[Holder], Awaitable[None]]]] = {
+    "drops the application's tickets": (
+        edits(TicketFile._add, "add_ticket", "replace_ticket"),
+        test_new_ticket_replaces_only_that_of_the_file,
+    ),
+    "publishes any token": (
+        edits(TicketFile._publish, " and not self._has_good_ticket(validators)", ""),
+        test_bad_file_is_reported_and_displaces_nothing,
+    ),
+    "reports nothing": (skips(TicketFile._report), test_bad_file_is_reported_and_displaces_nothing),
+    "ignores validators in code": (
+        returns(TicketFile._validators, []),
+        test_bad_file_is_recognized_by_a_validator_in_code,
+    ),
+    "trusts an unverified ticket": (
+        edits(TicketFile._publish, " if validators else inf", ""),
+        test_ticket_that_cannot_be_verified_displaces_nothing,
+    ),
+    "assumes equal clocks": (
+        edits(TicketFile._publish, " + CLOCK_SKEW", ""),
+        test_early_ticket_overlaps_until_it_has_begun_on_every_clock,
+    ),
+    "keeps all early tickets": (
+        edits(TicketFile._publish, "> usable_from", "> inf"),
+        test_early_tickets_leave_room_for_a_valid_one,
+    ),
+    "uses a stale read": (
+        edits(TicketFile._poll, " or loads != self._loads", ""),
+        test_slow_read_does_not_undo_a_reload,
+    ),
+    "client forgets its ticket": (
+        edits(_TicketReader.__call__, "[:3]", "[:1]"),
+        test_client_presents_its_good_ticket_beside_a_bad_file,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+async def test_planted_bug_is_detected(
+    name: str, holder: Holder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    change, test = BUGS[name]
+    change.plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test(holder)
