@@ -48,7 +48,7 @@ class Companion:
         groups: Any = node.groups  # `Groups` has no public way to run a mesh without a replica.
         # A shared configuration would keep the nodes of all earlier seeds alive.
         config = GroupConfig(_KEY, ConsensusConfig(), NoOp().signature())
-        mesh = Mesh(groups._node, config, self._bonds, self, groups._peering, schemas)
+        mesh = Mesh(groups._node, config, self._bonds, self, groups._shared.peering, schemas)
 
         def find_mesh(group_id: Digest) -> Mesh | None:
             return mesh if group_id == config.group_id else groups._find_mesh(group_id)
