@@ -5,7 +5,7 @@ groups:
   - name: mosaik
     rules:
       - alert: MosaikNoLeader
-        expr: mosaik_problems{code=~"no_leader|no_quorum"} > 0
+        expr: mosaik_problems{code=~"no_leader|no_quorum|majority_restarted"} > 0
         for: 15s
         labels:
           severity: critical
@@ -110,7 +110,7 @@ groups:
           description: "`mosaik status` says what it waits for."
 
       - alert: MosaikNotCatchingUp
-        expr: mosaik_problems{code=~"catching_up|cannot_catch_up"} > 0
+        expr: mosaik_problems{code=~"catching_up|cannot_catch_up|awaiting_vote"} > 0
         for: 15m
         labels:
           severity: warning

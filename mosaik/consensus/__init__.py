@@ -50,4 +50,6 @@ from mosaik.consensus.messages import envelope_codec as envelope_codec
 from mosaik.consensus.parameters import Parameters as Parameters
 from mosaik.consensus.state.log_summary import advance_metadata as advance_metadata
 from mosaik.consensus.state.log_summary import starts_cluster as starts_cluster
+from mosaik.consensus.state.quorum import START_OVER as START_OVER
+from mosaik.consensus.state.quorum import last_resort as last_resort
 from mosaik.consensus.step import Consensus as Consensus

@@ -151,6 +151,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             applied less must be restored from `snapshot`.
         timeouts: The timeouts in force; None if they are the declared ones.
         suspect_index: The last index of the suspect tail; 0 if there is none.
+        awaits_vote: The leader will promote this replica; see `membership.succession`.
+        suspects_loss: A majority has probably restarted under new identities; see `faults.volatile`.
         fenced: See `HardState.fenced`.
     """
 
@@ -176,6 +178,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     timeouts: Timeouts | None = None
     suspect_index: int = 0
     fenced: int = 0
+    awaits_vote: bool = False
+    suspects_loss: bool = False
 
 
 class Effects(msgspec.Struct, kw_only=True):

@@ -249,6 +249,11 @@ async def _serve_readiness(request: Request, reports: _Reports) -> Response:
         reason = f" {first.problems[0].message}" if first.problems else ""
         others = f" and {len(offline) - 1} more are" if len(offline) > 1 else " is"
         return _text(f"not ready: the group {first.group[:10]}{others} offline.{reason}", 503)
+    for group in groups:
+        if any(each.code == "awaiting_vote" for each in group.problems):
+            return _text(
+                f"not ready: the node awaits its vote in the group {group.group[:10]}", 503
+            )
     return _text("ok")
 
 

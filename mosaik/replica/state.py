@@ -67,6 +67,7 @@ class GroupState:
         leading_term: The term that this node leads, once it has been online in it; otherwise 0.
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
+        has_been_ready: True once this node has been online without waiting for a vote.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
         fenced: The index at which this member's state differed from the majority's, or 0.
         machine_version: The machine version in force after the last applied entry.
@@ -88,6 +89,7 @@ class GroupState:
         self.leading_term: Watch[int] = Watch(0)
         self.online: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
+        self.has_been_ready = False
         self.term = 0
         self.commit_index = 0
         self.applied: Watch[Index] = Watch(Index(0))
@@ -284,6 +286,9 @@ class StatePublisher:
         leading = self._state.leading_term
         if leading.value != self._elected_term:
             leading.set(self._elected_term if online.value else 0)
+        view = self._state.last_view
+        if online.value and view is not None and not view.awaits_vote:
+            self._state.has_been_ready = True
 
     def on_detached(self) -> None:
         """Report the node as offline and leaderless while its store is being reopened."""

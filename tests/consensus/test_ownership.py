@@ -39,6 +39,7 @@ PART_OWNERS = {
     "leave": "membership/leave.py",
     "reconfigure": "membership/reconfigure.py",
     "departures": "membership/leave.py",
+    "succession": "membership/succession.py",
     "zones": "membership/zones.py",
     "merge": "membership/merge.py",
     "durability": "membership/durability.py",

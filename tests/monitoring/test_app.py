@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from mosaik import GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config, StorageSection
+from mosaik.consensus.membership import reconfigure
 from mosaik.errors import CommandFailed, ConfigError, GroupError
 from mosaik.machines import ApplyContext, Map
 from mosaik.monitoring import app
@@ -104,6 +105,20 @@ async def test_group_without_a_leader_fails_readiness_but_not_liveness() -> None
         selected = await http.get("/status", params={"group": waiting.id.short})
         assert [each["group"] for each in selected.json()["groups"]] == [waiting.id.hex()]
         assert (await http.get("/status?group=none")).status_code == 404
+
+
+async def test_online_learner_fails_readiness_until_it_votes() -> None:
+    key = GroupKey.generate()
+    async with Network("test") as first, join(first, key=key) as leader:
+        await leader.when().online()
+        async with served_node(bootstrap=first.addresses) as (network, http):
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(reconfigure, "CAUGHT_UP_HEARTBEATS", 10**6)
+                learner = join(network, key=key)
+                await learner.when().online()
+                await get_until(http, "/readyz", 503, "awaits its vote")
+            await get_until(http, "/readyz", 200)
+            await learner.close()
 
 
 async def test_blocked_event_loop_fails_liveness_only_after_the_limit(

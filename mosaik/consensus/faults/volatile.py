@@ -15,12 +15,17 @@ A survivor judges by the newest configuration that it knows, which may be outdat
 since, and may continue without the lost ones. So the survivor first asks all peers for a fresh status, and
 waits one bootstrap timeout for replies and new bonds. It does not declare the loss while any peer may have a
 longer log of this cluster.
+
+A node that restarts without its identity proves nothing, even at its old address: the voters may be alive
+behind a partition. The survivors and the newcomers then only *suspect* the loss. They report it and change
+nothing.
 """
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.faults import LossCheck
 from mosaik.consensus.state.peers import PeerState
+from mosaik.consensus.state.quorum import START_OVER, has_majority, is_in_memory
 from mosaik.primitives.membership import Member, Replica, Role, next_store_id
 from mosaik.primitives.position import Cursor
 
@@ -75,6 +80,35 @@ def tick(core: Core) -> bool:
         cancel_check(core)
         _declare_loss(core)
     return False
+
+
+def update_suspicion(core: Core) -> None:
+    """Report when it becomes likely that a majority has restarted under new identities."""
+    state, was_suspected = core.state_loss, core.state_loss.is_suspected
+    is_unexplained = core.is_election_overdue and not state.cluster_lost and state.check is None
+    state.is_suspected = is_unexplained and _seems_restarted(core)
+    if state.is_suspected and not was_suspected:
+        core.report_quorum_lost(
+            "a majority of the in-memory voters has probably restarted under new identities, and lost the "
+            f"log. Unless they are only cut off, {START_OVER}",
+            has_new_cause=True,
+        )
+
+
+def _seems_restarted(core: Core) -> bool:
+    """Return True if a new node waits to join a group in memory that has no quorum."""
+    statuses = {peer: each.status for peer, each in core.peers.items() if each.status is not None}
+    if any(each.leader is not None or each.lost for each in statuses.values()):
+        return False
+    configuration = core.configuration
+    if not configuration.members:  # A newcomer has only the survivors' statuses to go by.
+        survivors = [each for each in statuses.values() if each.member and each.bootstrapped]
+        is_volatile = core.parameters.volatile and all(each.volatile for each in survivors)
+        return bool(survivors) and is_volatile
+    present = {core.me, *filter(core.is_reachable, configuration.voters)}
+    has_newcomer = any(configuration.of_peer(peer) is None for peer in statuses)
+    has_quorum = has_majority(configuration.voters, present)
+    return is_in_memory(configuration) and has_newcomer and not has_quorum
 
 
 def _declare_loss(core: Core) -> None:

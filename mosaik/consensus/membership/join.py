@@ -11,6 +11,7 @@ from mosaik.consensus.effects import EventKind
 from mosaik.consensus.membership import incarnation, merge
 from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, JoinRequest
 from mosaik.consensus.state.core import ANY_STATUS, Core
+from mosaik.consensus.state.quorum import last_resort
 from mosaik.primitives.membership import Replica, Role
 
 
@@ -144,9 +145,10 @@ def _request_join(core: Core) -> None:
         _send_request(core, leader)
     elif core.now >= core.follower.last_contact + 4 * timeout:
         # This happens, for example, to a replica restored from a backup: its own log does not list it.
+        recover = "see `mosaik recover` or `mosaik log restore --new-cluster`"
         core.report_quorum_lost(
             f"no leader of {core.cluster_id[:5].hex()} is reachable to add this replica; if the cluster is "
-            "permanently lost, see `mosaik recover` or `mosaik log restore --new-cluster`"
+            f"permanently lost, {last_resort(core.configuration, recover)}"
         )
 
 

@@ -228,10 +228,9 @@ def on_goodbye(core: Core, peer: bytes) -> None:
 
 
 def on_bonded(core: Core, peer: bytes) -> None:
-    """Forget the goodbye of a peer that has reconnected, and cancel its replacement."""
+    """Forget the goodbye of a peer that has reconnected."""
     for replica in [each for each in core.departures.departed if each.peer == peer]:
         core.departures.departed.remove(replica)
-        reconfigure.cancel_replacement(core, replica)
 
 
 def on_return(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:

@@ -17,6 +17,11 @@ A voter that said goodbye is replaced as soon as a learner has caught up. This t
 removes the voter, then promotes the learner. In this order the quorum never depends on the new member. A
 goodbye only shortens a wait. The removal passes the same checks as any other, so a stale goodbye is safe.
 
+A disconnected voter is replaced in the same way if `succession` finds a learner for it. A flapping link could
+then pass a vote back and forth. So a learner that has rejoined with its log, or for which a voter was already
+removed, is *damped*: it causes no such replacement until no member has reconnected for
+``dead_voter_timeout``. A restarted node is a new replica, so damping does not delay a rolling restart.
+
 `zones` chooses among the learners, and says when a vote should move to another zone. A move has the lowest
 priority, and waits until all voters respond. The voter that it removes is told to rejoin as a learner.
 
@@ -45,7 +50,7 @@ from msgspec.structs import replace
 
 from mosaik.consensus.effects import LAST_VOTER, Done, Refused
 from mosaik.consensus.inputs import ChangeSettings
-from mosaik.consensus.membership import durability, zones
+from mosaik.consensus.membership import durability, succession, zones
 from mosaik.consensus.messages import (
     NOT_A_MEMBER,
     JoinReply,
@@ -70,7 +75,7 @@ from mosaik.primitives.membership import (
 
 #: The number of consecutive heartbeats at which a learner must be caught up before it is promoted.
 CAUGHT_UP_HEARTBEATS: Final = 10
-#: The same for the successor of a voter that said goodbye. The cluster is one voter short until then.
+#: The same for the successor of a departed or absent voter. The cluster is one voter short until then.
 SUCCESSOR_HEARTBEATS: Final = 2
 #: The number of consecutive heartbeats at which a move between zones must be due before it starts. It exceeds
 #: `CAUGHT_UP_HEARTBEATS`, so that no vote is given up while a learner that has just joined proves itself.
@@ -122,6 +127,8 @@ def needs_heartbeat(core: Core) -> bool:
     voters = core.configuration.voters
     if next_voter(core) is not None or any(_dead_members(core)) or _next_move(core) is not None:
         return True
+    if _next_succession(core) is not None:
+        return True
     return any(voter in core.departures.departed for voter in voters) and (
         _has_surplus_voter(len(voters)) or _best_learner(core, as_successor=True) is not None
     )
@@ -143,8 +150,10 @@ def on_heartbeat(core: Core) -> None:
         progress.catch_up.heartbeats = progress.catch_up.heartbeats + 1 if caught_up else 0
     next_change(core)
     if can_change(core):
-        removed = any(_remove(core, each) for each in _dead_members(core)) or _replace_departed(
-            core
+        removed = (
+            any(_remove(core, each) for each in _dead_members(core))
+            or _replace_departed(core)
+            or _replace_absent(core)
         )
         if not removed and (learner := next_voter(core)) is not None:
             promote(core, learner)
@@ -205,14 +214,22 @@ def _add_learner(core: Core) -> None:
             joined=core.log.last_index + 1,
         )
         propose(core, core.configuration.with_member(learner))
+        if _has_log(core, learner):
+            _damp(core, learner.replica)
+            _prolong_damping(core)
         core.send(member.replica, JoinReply(core.config_index, core.me))
         return
+
+
+def _has_log(core: Core, joiner: Member) -> bool:
+    peer = core.peers.get(joiner.replica.peer)
+    return peer is not None and peer.status is not None and peer.status.last.index > 0
 
 
 def is_caught_up(core: Core, learner: Member, *, as_successor: bool = False) -> bool:
     """Return True if a learner has kept up with the log for long enough (thesis §4.2.1).
 
-    A shorter time is enough `as_successor` of a voter that said goodbye.
+    A shorter time is enough `as_successor` of a departed or absent voter.
     """
     progress = core.leader.progress.get(learner.replica)
     if progress is None:
@@ -262,7 +279,7 @@ def next_voter(core: Core) -> Member | None:
     if not any(_is_staying(core, voter) for voter in core.configuration.voters):
         return None  # The last voter to leave chooses its own successor.
     ready = _ready_learners(core)
-    if not ready or zones.leaves_place_empty(core, ready):
+    if not ready or zones.leaves_place_empty(core, zones.voters_of(core), ready):
         return None
     return zones.best_learner(core, ready)
 
@@ -273,7 +290,7 @@ def _next_move(core: Core) -> Member | None:
         return None
     if not can_change(core) or not _do_all_voters_respond(core):
         return None
-    return zones.next_move(core, _ready_learners(core))
+    return zones.next_move(core, zones.voters_of(core), _ready_learners(core))
 
 
 def _do_all_voters_respond(core: Core) -> bool:
@@ -398,21 +415,76 @@ def _replace_departed(core: Core) -> bool:
         progress.catch_up.is_successor = True
     elif not _has_surplus_voter(len(voters)):
         return False
-    # Nodes often stop together, so the remaining voters must pass a barrier to prove that they still run.
-    core.reconfigure.removals[departed[0]] = Removal([])
-    next_change(core)
+    _start_replacement(core, departed[0])
     return True
+
+
+def _replace_absent(core: Core) -> bool:
+    """Start to remove a disconnected voter that has a successor. Return True if a removal started."""
+    found = _next_succession(core)
+    if found is None:
+        return False
+    voter, learner = found
+    core.leader.progress[learner].catch_up.is_successor = True
+    _damp(core, learner)
+    _start_replacement(core, voter)
+    return True
+
+
+def _next_succession(core: Core) -> tuple[Replica, Replica] | None:
+    """Return an absent voter and its successor, unless an earlier replacement must finish first."""
+    absent = succession.absent_voters(core)
+    if not absent or any(not each.waiters for each in core.reconfigure.removals.values()):
+        return None
+    promoted = next_voter(core)
+    if promoted is not None and core.leader.progress[promoted.replica].catch_up.is_successor:
+        return None
+    ready = _ready_learners(core, as_successor=True)
+    learners = [each for each in ready if not _is_damped(core, each.replica)]
+    for voter in absent:
+        learner = succession.successor_of(core, voter, learners)
+        if learner is not None and _is_staying(core, voter.replica):
+            return voter.replica, learner.replica
+    return None
+
+
+def _start_replacement(core: Core, voter: Replica) -> None:
+    # Nodes often stop together, so the remaining voters must pass a barrier to prove that they still run.
+    core.reconfigure.removals[voter] = Removal([])
+    next_change(core)
+
+
+def _damp(core: Core, learner: Replica) -> None:
+    until = core.now + core.parameters.dead_voter_timeout
+    core.leader.progress[learner].catch_up.damped_until = until
+
+
+def _prolong_damping(core: Core) -> None:
+    for replica in core.leader.progress:
+        if _is_damped(core, replica):
+            _damp(core, replica)
+
+
+def _is_damped(core: Core, learner: Replica) -> bool:
+    return core.now < core.leader.progress[learner].catch_up.damped_until
 
 
 def _has_surplus_voter(voters: int) -> bool:
     return voters >= 4 and voters % 2 == 0
 
 
-def cancel_replacement(core: Core, replica: Replica) -> None:
-    """Cancel the removal of a voter that has returned after its goodbye, unless a caller requested it."""
-    removal = core.reconfigure.removals.get(replica)
-    if removal is not None and not removal.waiters:
-        del core.reconfigure.removals[replica]
+def on_bonded(core: Core, peer: bytes) -> None:
+    """Cancel the replacement of a member that has reconnected, and prolong any damping."""
+    _cancel_replacement(core, peer)
+    if core.configuration.of_peer(peer) is not None:
+        _prolong_damping(core)
+
+
+def _cancel_replacement(core: Core, peer: bytes) -> None:
+    """Cancel the removal of a peer, unless a caller requested it."""
+    for replica, removal in list(core.reconfigure.removals.items()):
+        if replica.peer == peer and not removal.waiters:
+            del core.reconfigure.removals[replica]
 
 
 def on_leave_request(core: Core, sender: Replica, request: LeaveRequest) -> None:

@@ -18,7 +18,9 @@ move never needs a transfer of leadership.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
 
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Member, Role
@@ -44,7 +46,8 @@ def _zones_of(core: Core, members: Sequence[Member]) -> list[str | bytes]:
     return [zones.get(member.replica.peer, member.replica.peer) for member in members]
 
 
-def _voters(core: Core) -> list[Member]:
+def voters_of(core: Core) -> list[Member]:
+    """Return the voters of the newest configuration."""
     return [member for member in core.configuration.members if member.role is Role.VOTER]
 
 
@@ -57,7 +60,7 @@ def ranked(core: Core, members: Sequence[Member]) -> list[Member]:
 
     def preference(member: Member) -> tuple[bool, bool, bool, int]:
         is_learner = member.role is Role.LEARNER
-        return is_learner, member.replica != core.me, member.reluctance > 1, member.joined
+        return is_learner, member.replica != core.leader_id, member.reluctance > 1, member.joined
 
     preferred = sorted(members, key=preference)
     seen = Counter[str | bytes]()
@@ -68,8 +71,8 @@ def ranked(core: Core, members: Sequence[Member]) -> list[Member]:
     return sorted(preferred, key=lambda member: place_in_zone[member])
 
 
-def _wanted(core: Core, learners: Sequence[Member]) -> list[Member]:
-    best = ranked(core, [*_voters(core), *learners])[: core.settings.max_voters]
+def _wanted(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> list[Member]:
+    best = ranked(core, [*voters, *learners])[: core.settings.max_voters]
     prefixes = (best[:count] for count in range(len(best), 0, -1))
     return next((prefix for prefix in prefixes if _is_spread(core, prefix)), best)
 
@@ -80,24 +83,49 @@ def _first_learner(members: Sequence[Member]) -> Member | None:
 
 def best_learner(core: Core, learners: Sequence[Member]) -> Member | None:
     """Return the learner that best complements the voters that have not said goodbye."""
-    staying = [each for each in _voters(core) if each.replica not in core.departures.departed]
+    staying = [each for each in voters_of(core) if each.replica not in core.departures.departed]
     return _first_learner(ranked(core, [*staying, *learners]))
 
 
-def leaves_place_empty(core: Core, learners: Sequence[Member]) -> bool:
+def leaves_place_empty(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> bool:
     """Return True if the votes are best spread without any of these learners, although there is room."""
-    wanted = _wanted(core, learners)
+    wanted = _wanted(core, voters, learners)
     return len(wanted) < core.settings.max_voters and _first_learner(wanted) is None
 
 
-def next_move(core: Core, learners: Sequence[Member]) -> Member | None:
+def next_voter(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> Member | None:
+    """Return the learner that should fill a free place beside these voters, if any should."""
+    if not learners or leaves_place_empty(core, voters, learners):
+        return None
+    return _first_learner(ranked(core, [*voters, *learners]))
+
+
+def next_move(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> Member | None:
     """Return one of these learners to promote, or a voter to remove, to spread the votes."""
-    voters = ranked(core, _voters(core))
+    voters = ranked(core, voters)
     if len(voters) > core.settings.max_voters:
         return voters[-1]
     if _is_spread(core, voters):
         return None
-    wanted = _wanted(core, learners)
+    wanted = _wanted(core, voters, learners)
     if not _is_spread(core, wanted):
         return None
     return _first_learner(wanted) or voters[-1]
+
+
+def promotions(core: Core, members: Sequence[Member]) -> Iterator[Member]:
+    """Yield the learners that the leader would promote in turn, if these were the only members."""
+    voters = [each for each in members if each.role is Role.VOTER]
+    learners = [each for each in members if each.role is Role.LEARNER]
+    while learners:
+        has_room = len(voters) < core.settings.max_voters
+        member = next_voter(core, voters, learners) if has_room else None
+        member = member or next_move(core, voters, learners)
+        if member is None:
+            return
+        if member.role is Role.VOTER:
+            voters.remove(member)
+        else:
+            yield member
+            learners.remove(member)
+            voters.append(replace(member, role=Role.VOTER))

@@ -22,7 +22,7 @@ from typing import Final
 from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
 from mosaik.consensus.raft import leader, transfer
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.quorum import VoteResult, vote_result
+from mosaik.consensus.state.quorum import VoteResult, last_resort, vote_result
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import Cursor
@@ -128,15 +128,14 @@ def renew_term(core: Core) -> None:
 
 
 def _report_prolonged_election(core: Core) -> None:
-    longest_timeout = core.parameters.election_timeout + core.parameters.election_timeout_jitter
-    if core.now <= core.leaderless_since + 2 * longest_timeout:
+    if not core.is_election_overdue:
         return
     detail = "no leader could be elected"
     absent = [str(v) for v in core.configuration.voters if v != core.me and not core.is_bonded(v)]
     if absent:
         detail += f" without {', '.join(absent)}"
         if not core.merge.divergent:  # Otherwise the other cluster should probably continue.
-            detail += "; if they are permanently lost, see `mosaik recover`"
+            detail += f"; if they are permanently lost, {last_resort(core.configuration)}"
     core.report_quorum_lost(detail)
 
 

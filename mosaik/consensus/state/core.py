@@ -64,6 +64,7 @@ from mosaik.consensus.state.membership import (
     LeaveState,
     MergeState,
     ReconfigureState,
+    SuccessionState,
     ZoneState,
 )
 from mosaik.consensus.state.outbox import Outbox, SendContext
@@ -206,6 +207,7 @@ class Core:
         self.leave = LeaveState()
         self.reconfigure = ReconfigureState()
         self.departures = DepartureState()
+        self.succession = SuccessionState()
         self.zones = ZoneState()
         self.merge = MergeState()
         self.durability = DurabilityState()
@@ -257,6 +259,12 @@ class Core:
     def is_abandoning(self) -> bool:
         """Whether the log contains ``ABANDON``, after which only no-ops may be appended."""
         return self.summary.abandon > 0
+
+    @property
+    def is_election_overdue(self) -> bool:
+        """Whether no leader has been known for twice the longest election timeout."""
+        longest = self.parameters.election_timeout + self.parameters.election_timeout_jitter
+        return self.leader_id is None and self.now > self.leaderless_since + 2 * longest
 
     @property
     def is_store_intact(self) -> bool:
@@ -408,9 +416,9 @@ class Core:
     def report(self, kind: EventKind, detail: str = "") -> None:
         self.effects.events.append(Event(kind, detail))
 
-    def report_quorum_lost(self, detail: str) -> None:
+    def report_quorum_lost(self, detail: str, *, has_new_cause: bool = False) -> None:
         """Report that no quorum is reachable, unless that has been reported already."""
-        if not self._quorum_lost:
+        if has_new_cause or not self._quorum_lost:
             self._quorum_lost = True
             self.report(EventKind.QUORUM_LOST, detail)
 

@@ -66,11 +66,13 @@ class LossCheck:
 class StateLossState:
     """Whether a majority of volatile voters has lost the log. Owned by `faults.volatile`.
 
-    Once `cluster_lost` is set, the loss is confirmed and this replica refuses writes.
+    Once `cluster_lost` is set, the loss is confirmed and this replica refuses writes. `is_suspected` is
+    only reported. It survives a reset, because a replica that cannot join resets again and again.
     """
 
     check: LossCheck | None = None
     cluster_lost: bool = False
+    is_suspected: bool = False
 
     def on_reset(self) -> None:
         self.check = None

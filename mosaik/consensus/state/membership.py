@@ -88,7 +88,7 @@ class Removal:
 
     Attributes:
         waiters: The local tokens and the members that wait for the result. Empty if the leader itself
-            decided to replace a voter that said goodbye, or to move a vote to another zone.
+            decided to replace a departed or absent voter, or to move a vote to another zone.
         barrier: The index of a no-op that the leader appends for this removal; 0 until then. A voter that
             stores it is alive, caught up and able to write. Its commit proves that the leader was still in
             office after the request, so no other leader has added the replica again.
@@ -122,6 +122,13 @@ class ZoneState:
     """The last known zones of members and bonded peers. Owned by `membership.zones`."""
 
     of_peer: dict[bytes, str] = field(default_factory=dict[bytes, str])
+
+
+@dataclass(slots=True)
+class SuccessionState:
+    """The last known addresses of members and bonded peers. Owned by `membership.succession`."""
+
+    addresses: dict[bytes, frozenset[str]] = field(default_factory=dict[bytes, frozenset[str]])
 
 
 @dataclass(slots=True)

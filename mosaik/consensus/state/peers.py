@@ -19,12 +19,13 @@ from mosaik.primitives.membership import Replica
 class CatchUp:
     """How close a learner is to promotion. Owned by `membership.reconfigure`.
 
-    It was caught up at `heartbeats` consecutive heartbeats. It `is_successor` if a voter that said goodbye is
-    being removed so that it can take that place.
+    It was caught up at `heartbeats` consecutive heartbeats. It `is_successor` if a voter is being removed so
+    that it can take that place. Before `damped_until`, it succeeds no voter that is merely disconnected.
     """
 
     heartbeats: int = 0
     is_successor: bool = False
+    damped_until: float = -inf
 
 
 @dataclass(slots=True)

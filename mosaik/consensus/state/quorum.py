@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from enum import Enum
+from typing import Final
 
 from mosaik.primitives.membership import Configuration, Replica
 
@@ -52,3 +53,20 @@ def vote_result(voters: Collection[Replica], votes: Mapping[Replica, bool]) -> V
     if in_favour + undecided <= len(voters) // 2:
         return VoteResult.LOST
     return VoteResult.PENDING
+
+
+#: The remedy for a group in memory that has permanently lost its quorum.
+START_OVER: Final = (
+    "stop all nodes and then start them again, which discards the group's state and every command "
+    "that it has acknowledged"
+)
+
+
+def is_in_memory(configuration: Configuration) -> bool:
+    """Return True if there are members and all are volatile, so that there is no store to recover from."""
+    return bool(configuration.members) and all(each.volatile for each in configuration.members)
+
+
+def last_resort(configuration: Configuration, recover: str = "see `mosaik recover`") -> str:
+    """Return the remedy for a permanent loss of the quorum. It is ``recover`` if there may be a store."""
+    return START_OVER if is_in_memory(configuration) else recover

@@ -14,6 +14,7 @@ from typing import Annotated, ClassVar, Protocol, TypeVar
 
 import msgspec
 
+from mosaik.consensus import last_resort
 from mosaik.errors import GroupError, Offline, UnknownMember
 from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
@@ -392,9 +393,10 @@ def _require_quorum(running: RunningGroup) -> None:
         running, [voter.peer for voter in current_configuration(running).voters]
     )
     if missing:
+        configuration = current_configuration(running)
         remedy = (
-            running.state.expiries.quorum_remedy(current_configuration(running))
-            or "Restore them; if their data is lost, use `mosaik recover`"
+            running.state.expiries.quorum_remedy(configuration)
+            or f"Restore them; if their data is lost, {last_resort(configuration, 'use `mosaik recover`')}"
         )
         raise Offline(f"the group has no quorum: {missing}. {remedy}")
     if leader is None or not is_connected(running, leader):

@@ -25,7 +25,13 @@ RENEWALS: Final = (
     "certificate_not_loaded",
 )
 #: What follows when a member is refused for its ticket.
-_AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
+_AFTER_EXPIRY: Final = (
+    "no_quorum",
+    "no_leader",
+    "quorum_at_risk",
+    "not_bootstrapped",
+    "majority_restarted",
+)
 
 TEXTS: Final = {
     "ticket_expiring": ("warning", "The ticket of {name} expires at {when}.", _RENEW_TICKET),

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from mosaik.consensus import View
+from mosaik.consensus import START_OVER, View
 from mosaik.encoding.digest import short
 from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.lifecycle import RunningGroup
@@ -25,7 +25,13 @@ TEXTS: Final = {
         "critical",
         "The group has no quorum: {available} of {voters} voters available, {needed} needed.",
         "Start the missing voters, or repair their stores or the network. If they are permanently "
-        "lost, see `mosaik recover`.",
+        "lost, {last_resort}.",
+    ),
+    "majority_restarted": (
+        "critical",
+        "A majority of the in-memory voters has probably restarted under new identities, and lost the log.",
+        f"If they are only cut off, repair the network. Otherwise {START_OVER}. Until then, weak "
+        "queries on a survivor can read its copy.",
     ),
     "no_leader": (
         "critical",
@@ -48,6 +54,12 @@ TEXTS: Final = {
         "warning",
         "This node is catching up: {progress}.",
         "Wait. It serves requests once it has caught up.",
+    ),
+    "awaiting_vote": (
+        "warning",
+        "This node is a learner that is due to become a voter.",
+        "Wait before you stop another node. To replace a dead voter before dead_voter_timeout, run "
+        "`mosaik member remove`.",
     ),
     "quarantined": (
         "critical",

@@ -6,7 +6,7 @@ the store is reported.
 
 from collections.abc import Iterator
 
-from mosaik.consensus import View
+from mosaik.consensus import View, last_resort
 from mosaik.replica.apply.task_reports import TaskHealth
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.backup.problems import backup_problems
@@ -80,6 +80,10 @@ def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:
 
 
 def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> Iterator[Problem]:
+    if view.suspects_loss:
+        yield problem("majority_restarted")
+    if report.online and not running.state.has_been_ready:
+        yield problem("awaiting_vote")
     if view.leader is not None and not (report.members and view.bootstrapped):
         yield problem("catching_up", progress=cluster.catch_up_progress(report))
         return
@@ -98,7 +102,8 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
     needed = len(voters) // 2 + 1
     counts = {"available": len(available), "voters": len(voters), "needed": needed}
     if not report.has_quorum:
-        yield problem("no_quorum" if len(available) < needed else "no_leader", None, **counts)
+        code = "no_quorum" if len(available) < needed else "no_leader"
+        yield problem(code, None, last_resort=last_resort(view.configuration), **counts)
     else:
         if not (report.online or is_disabled(running, view, running.node.peer)):
             yield problem("catching_up", progress=cluster.catch_up_progress(report))

@@ -12,6 +12,7 @@ from tests.consensus.rules.membership import (
     merge,
     reconfigure,
     settings,
+    succession,
     zones,
 )
 
@@ -27,5 +28,6 @@ __all__ = [
     "merge",
     "reconfigure",
     "settings",
+    "succession",
     "zones",
 ]

@@ -93,14 +93,14 @@ def goodbye_survives_restarts_of_the_other_voters() -> None:
     "a departed voter is removed only after a quorum of the others has stored a barrier",
     bug(
         "a recent reply is enough",
-        edits(reconfigure._replace_departed, "Removal([])", "Removal([], barrier=1)"),
+        edits(reconfigure._start_replacement, "Removal([])", "Removal([], barrier=1)"),
     ),
     bug(
         "the learner is promoted first, and the quorum depends on it",
         edits(reconfigure._would_depend_on_new_voter, "voter in core.departures.departed or ", ""),
     ),
     bug(
-        "the removal continues after the voter has returned", skips(reconfigure.cancel_replacement)
+        "the removal continues after the voter has returned", skips(reconfigure._cancel_replacement)
     ),
 )
 def departed_voter_is_kept_while_another_is_silent() -> None:

@@ -46,7 +46,7 @@ def successor_comes_from_zone_without_vote() -> None:
 
 @rule(
     "a move promotes a learner and then removes a follower, which rejoins at once",
-    bug("the leader is chosen", edits(zones.ranked, "!= core.me", "== core.me")),
+    bug("the leader is chosen", edits(zones.ranked, "!= core.leader_id", "== core.leader_id")),
     bug("it is not told", edits(reconfigure.on_commit, "not removal.waiters", "False")),
 )
 def vote_moves_to_third_zone() -> None:

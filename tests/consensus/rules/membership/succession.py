@@ -1,0 +1,226 @@
+"""Nodes that restart under new identities. The election timeout is 1 s, and ``dead_voter_timeout`` 4 s."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from mosaik.consensus.faults import volatile
+from mosaik.consensus.membership import durability, reconfigure, succession, zones
+from tests.consensus.rules.helpers import core_of, do, feed, group, view_of, voters
+from tests.consensus.rules.membership.reconfigure import count_configurations
+from tests.consensus.rules.membership.zones import zoned
+from tests.consensus.rules.rule import rule
+from tests.consensus.transcript import Transcript
+from tests.planting import bug, edits, returns, skips
+
+__all__: list[str] = []
+
+WAITS = bug("it keeps its vote until the timeout", returns(reconfigure._replace_absent, False))
+
+
+def full_group(count: int, *options: str) -> Transcript:
+    """Return a cluster with one node for each of the options. The first ``count`` fill all its places."""
+    transcript = Transcript()
+    transcript.scenario = replace(transcript.scenario, max_voters=count)
+    for number, each in enumerate(options, 1):
+        do(transcript, f"node {number} expect={count} {each}")
+        if number >= count:
+            do(transcript, "bond all", "run 1")
+    return transcript
+
+
+def with_spare() -> Transcript:
+    return full_group(3, *["volatile"] * 4)
+
+
+def flap(transcript: Transcript, number: int) -> None:
+    """Break the bond between a node and the leader for more than an election timeout."""
+    do(transcript, f"unbond 1 {number}", "run 2", "bond all", "run 1.5")
+
+
+@rule(
+    "any caught-up learner succeeds a disconnected volatile voter, whether follower or leader",
+    WAITS,
+    bug("a new replica is damped", returns(reconfigure._has_log, True)),
+    bug("its promotion waits", edits(reconfigure._replace_absent, "= True", "= False")),
+)
+def volatile_voters_restarted_in_turn_keep_the_quorum() -> None:
+    for count in (3, 5):
+        transcript = group(*range(1, count + 1), more="volatile")
+        for old in range(1, count + 1):
+            new = old + count
+            do(transcript, f"crash {old}", f"node {new} volatile", "bond all", "run 2.2")
+            assert voters(transcript, new) == list(range(old + 1, new + 1))
+
+
+@rule(
+    "only a learner that has taken over its address succeeds a durable voter early",
+    WAITS,
+    bug("any learner does", returns(succession._has_address_of, True)),
+    bug(
+        "an address that all announce counts",
+        edits(succession._has_address_of, "] == [learner", "][-1:] == [learner"),
+    ),
+    bug("even one in memory does", returns(durability.can_vote, True)),
+)
+def durable_voter_is_succeeded_at_its_address() -> None:
+    for options, third in ((":3", 4), (":4", 3), (":3 volatile", 3), (":3 observer", 3)):
+        transcript = full_group(3, ":1 :99", ":2 :99", ":3 :99")
+        do(transcript, "crash 3", f"node 4 :99 {options}", "bond all", "run 3")
+        assert voters(transcript, 1) == [1, 2, third]
+
+
+@rule(
+    "a voter is absent only if it has no bond and was silent for an election timeout",
+    bug("there is no delay", edits(succession.absent_voters, "< since", "< core.now")),
+    bug(
+        "silence is enough",
+        edits(succession.absent_voters, "not core.is_bonded(voter.replica)", "True"),
+    ),
+)
+def brief_disconnection_or_pause_costs_no_vote() -> None:
+    transcript = with_spare()
+    do(transcript, "unbond 1 3", "run 0.6", "bond all", "run 1", "cut 3/1,2,4", "run 3")
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
+    "an absent voter is removed only after a quorum of the others has stored a barrier",
+    bug(
+        "a recent reply is enough",
+        edits(reconfigure._start_replacement, "Removal([])", "Removal([], barrier=1)"),
+    ),
+    bug("the removal continues after its return", skips(reconfigure._cancel_replacement)),
+)
+def absent_voter_is_kept_while_another_is_silent() -> None:
+    transcript = with_spare()
+    do(transcript, "unbond 1 3", "run 0.8", "cut 2/1,3,4", "run 0.5")
+    assert core_of(transcript, 1).reconfigure.removals
+    do(transcript, "bond all", "heal", "run 1")
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
+    "a voter that was cut off rejoins, and succeeds another only once the links are stable",
+    bug("it is not damped", returns(reconfigure._has_log, False)),
+    bug("damping ends too soon", edits(reconfigure.on_bonded, "_prolong_damping(core)", "pass")),
+    bug("damping never ends", edits(reconfigure._is_damped, "core.now <", "0 <")),
+)
+def flapping_links_cause_one_replacement() -> None:
+    transcript = with_spare()
+    before = count_configurations(transcript)
+    for number in (3, 4, 3, 4, 3, 4):
+        flap(transcript, number)
+    assert count_configurations(transcript) == before + 3
+    do(transcript, "run 3", "crash 4", "run 2")
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
+    "a learner that another outranks causes only one replacement",
+    bug("it is not damped", edits(reconfigure._replace_absent, "_damp(core, learner)", "pass")),
+    bug(
+        "a rejoin does not prolong that",
+        edits(reconfigure._add_learner, "_prolong_damping(core)", "pass"),
+    ),
+)
+def outranked_spare_does_not_undo_damping() -> None:
+    transcript = full_group(3, *["volatile"] * 4, "volatile reluctant")
+    for number in (3, 4):
+        flap(transcript, number)
+    assert voters(transcript, 1) == [1, 2, 3]
+    flap(transcript, 3)
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
+    "a learner that replaces a departed voter does not also replace an absent one",
+    bug("it does", edits(reconfigure._next_succession, "promoted is not None", "False")),
+)
+def one_learner_succeeds_one_of_two_voters() -> None:
+    transcript = group(1, 2, 3, 4, 5, more="volatile")
+    do(transcript, "close 4", "crash 5", "run 1", "node 6 volatile", "bond all", "run 2")
+    assert voters(transcript, 1) == [1, 2, 3, 5, 6]
+
+
+@rule(
+    "an absent voter is not removed for a learner that the zones keep from voting",
+    bug("it is", edits(zones.next_voter, "leaves_place_empty(core, voters, learners)", "False")),
+)
+def successor_must_suit_the_zones() -> None:
+    transcript = full_group(5, *(f"volatile @{zone}" for zone in "aabbcb"))
+    do(transcript, "crash 2", "run 2")
+    assert voters(transcript, 1) == [1, 2, 3, 4, 5]
+    do(transcript, "node 7 volatile @a", "bond all", "run 1.5")
+    assert voters(transcript, 1) == [1, 3, 4, 5, 7]
+
+
+@rule(
+    "a group does not become quiescent before a succession",
+    bug(
+        "it does", edits(reconfigure.needs_heartbeat, "_next_succession(core)", "next_voter(core)")
+    ),
+)
+def due_succession_needs_heartbeats() -> None:
+    transcript = with_spare()
+    do(transcript, "crash 3", "run 1.1")
+    feed(transcript, 1)
+    assert reconfigure.needs_heartbeat(core_of(transcript, 1))
+
+
+@rule(
+    "a majority that restarts under new identities is reported, and nothing is concluded from it",
+    bug("it is not reported", skips(volatile.update_suspicion)),
+    bug("silence is enough", edits(volatile._seems_restarted, " and has_newcomer", "")),
+    bug(
+        "a missing voter counts as lost",
+        edits(volatile._has_lost_state, "peer is not None and", "peer is None or"),
+    ),
+)
+def newcomers_at_old_addresses_prove_no_loss() -> None:
+    for count in (2, 3):
+        transcript = full_group(count, *(f"volatile :{each + 1}" for each in range(count)))
+        do(transcript, "submit 1 a", "run 0.5", "unbond 1 2", f"unbond 1 {count}", "run 6")
+        assert not view_of(transcript, 1).suspects_loss
+        do(transcript, "node 4 volatile :2", "node 5 volatile :3", "bond 1 4 5", "run 12")
+        assert all(view_of(transcript, each).suspects_loss for each in (1, 4, 5))
+        assert len(voters(transcript, 1)) == count
+        do(transcript, "bond all", "run 5")
+        for view in (view_of(transcript, each) for each in (1, 4, 5)):
+            assert view.online
+            assert not view.suspects_loss
+            assert view.cluster_id == view_of(transcript, 2).cluster_id
+
+
+@rule(
+    "a learner awaits a vote exactly if the leader goes on to promote it",
+    bug("none does", returns(succession.awaits_vote, False)),
+    bug("it ranks itself first", edits(zones.ranked, "core.leader_id", "core.me")),
+    bug("it ignores moves", edits(zones.promotions, " or next_move(core, voters, learners)", "")),
+    bug(
+        "dead voters keep their places",
+        edits(succession.awaits_vote, "core.is_reachable(each.replica)", "each != me"),
+    ),
+    bug("an observer waits", edits(succession.awaits_vote, "not each.observer", "True")),
+    bug(
+        "it ignores durability",
+        edits(succession.awaits_vote, "durability.can_vote(configuration, each)", "True"),
+    ),
+)
+def learners_predict_their_promotion() -> None:
+    for initial, places, event, joiners, expected in (
+        ("aaa", 4, "run 0", ("observer", "volatile", "@a", "@a"), [6]),
+        ("aaa", 3, "crash 3", ("@a", "@a"), [4]),
+        ("aab", 3, "run 0", ("@b", "@c"), [5]),
+        ("abc", 5, "run 0", ("@a",), []),
+        ("abc", 5, "run 0", ("@a", "@b"), [4, 5]),
+    ):
+        transcript = zoned(initial, max_voters=places)
+        do(transcript, event)
+        learners = dict(enumerate(joiners, 4))
+        for number, options in learners.items():
+            do(transcript, f"node {number} {options}", "bond all", "run 0.5")
+        assert [each for each in learners if view_of(transcript, each).awaits_vote] == expected
+        do(transcript, "run 10")
+        assert [each for each in learners if each in voters(transcript, 1)] == expected
+        assert not any(view_of(transcript, each).awaits_vote for each in learners)
