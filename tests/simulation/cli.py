@@ -27,6 +27,7 @@ from tests.simulation.runner import (
 from tests.simulation.scenario import (
     CLIENT_FAULTS,
     FAULTS,
+    IDENTITY_FAULTS,
     LEASE_FAULTS,
     WITNESS_FAULTS,
     ZONE_FAULTS,
@@ -42,6 +43,7 @@ class _Kind(NamedTuple):
     coordination: bool
     exceptions: bool
     machine: bool
+    identities: bool
     leases: bool
     witnesses: bool
     zones: bool
@@ -79,6 +81,9 @@ class _Kind(NamedTuple):
 )
 @click.option(
     "--machine", is_flag=True, help="Run a Machine with random code, timers, tasks and migrations."
+)
+@click.option(
+    "--identities", is_flag=True, help="Restart nodes as new peers, often at their old addresses."
 )
 @click.option("--leases", is_flag=True, help="Use read leases in every seed, not one in four.")
 @click.option(
@@ -120,6 +125,7 @@ def simulate(
     coordination: bool,
     exceptions: bool,
     machine: bool,
+    identities: bool,
     leases: bool,
     witnesses: bool,
     zones: bool,
@@ -139,10 +145,21 @@ def simulate(
     situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine, leases, witnesses, zones)
+    kind = _Kind(
+        quorum_loss,
+        upgrades,
+        coordination,
+        exceptions,
+        machine,
+        identities,
+        leases,
+        witnesses,
+        zones,
+    )
     if sum(kind) - leases - witnesses - zones > 1:
         raise click.UsageError(
-            "--quorum-loss, --upgrades, --coordination, --exceptions and --machine cannot be combined"
+            "--quorum-loss, --upgrades, --coordination, --identities, --exceptions and --machine "
+            "cannot be combined"
         )
     if trace or changes:
         if seed is None:
@@ -252,6 +269,8 @@ def _customize(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
             known = {**known, **WITNESS_FAULTS}
         if scenario.zones:
             known = {**known, **ZONE_FAULTS}
+        if scenario.identities:
+            known = {**known, **IDENTITY_FAULTS}
         names = [name.strip() for name in fault_list.split(",") if name.strip()]
         for name in names:
             if name not in known:

@@ -43,6 +43,8 @@ _QUICK_RECOVERY_TIMEOUT: Final = 15.0
 _DEAD_VOTER_TIMEOUT: Final = 10.0
 #: Time to replace a voter that closed the group. It is shorter than `dead_voter_timeout`.
 _CLOSED_VOTER_TIMEOUT: Final = 4.0
+#: Time from when a voter's successor is online until the voter is replaced.
+_SUCCESSION_TIMEOUT: Final = 3.0
 #: Time to complete the final requests.
 _FINAL_REQUEST_TIMEOUT: Final = 4.0
 
@@ -75,6 +77,8 @@ def check_recovery(world: World, clients: Clients) -> int:
     if world.rng.random() < _DEAD_VOTER_RATE:
         _check_dead_voter_loses_vote(world)
     _check_closed_voter_is_replaced(world)
+    if world.scenario.identities:
+        _check_voters_are_succeeded(world)
     if world.rng.random() < _SCATTERED_CORRUPTION_RATE and not world.scenario.is_volatile:
         inject_scattered_corruption(world)
         require_convergence(world)
@@ -139,6 +143,28 @@ def _check_closed_voter_is_replaced(world: World) -> None:
         f"{node.name} closed the group {_CLOSED_VOTER_TIMEOUT:g} s ago and was not replaced: {after}",
     )
     node.start()
+    require_convergence(world)
+
+
+def _check_voters_are_succeeded(world: World) -> None:
+    """Restart three voters in turn under new identities, and require that each is replaced early."""
+    voters = _any_configuration(world).voters
+    for node in world.rng.sample([each for each in world.nodes if each.replica in voters], 3):
+        replica = node.replica
+        node.crash()
+        node.lose_identity(keeps_address=not node.disk.volatile or world.rng.random() < 0.5)
+        node.start()
+        deadline = world.now + _RECOVERY_TIMEOUT
+        while world.now < deadline and not (node.core and node.core.view.catch_up_index):
+            world.run_for(_POLL_SECONDS)
+        world.run_for(_SUCCESSION_TIMEOUT)
+        after = _any_configuration(world)
+        world.ledger.counts["voters succeeded"] += 1
+        world.ledger.require(
+            replica not in after.voters and len(after.voters) >= 3,
+            Property.LIVENESS,
+            f"the old identity of {node.name} was not replaced: {after}",
+        )
     require_convergence(world)
 
 

@@ -16,6 +16,7 @@ from tests.simulation.scenario import (
     draw_scenario,
     with_coordination,
     with_exceptions,
+    with_identities,
     with_machine,
     with_zones,
 )
@@ -83,6 +84,14 @@ MIN_UPGRADE_COVERAGE: Final = {
     "terminated: GroupMismatch": 0.1,
     "installs": 1.0,
 }
+#: The same for seeds with new identities.
+_MIN_IDENTITY_COVERAGE: Final = {
+    "fault: new identity": 1.0,
+    "addresses reused": 1.0,
+    "voters succeeded": 1.0,
+    "elections": 1.0,
+    "installs": 1.0,
+}
 #: The same for seeds with coordination.
 MIN_COORDINATION_COVERAGE: Final = {
     "non-vacuous histories": 0.8,
@@ -141,6 +150,8 @@ def min_coverage(scenario: Scenario) -> dict[str, float]:
         return MIN_MACHINE_COVERAGE
     if scenario.coordination:
         return MIN_COORDINATION_COVERAGE
+    if scenario.identities:
+        return _MIN_IDENTITY_COVERAGE
     return MIN_UPGRADE_COVERAGE if scenario.upgrades else MIN_COVERAGE
 
 
@@ -155,12 +166,15 @@ def scenario_for_seed(
     leases: bool = False,
     witnesses: bool = False,
     zones: bool = False,
+    identities: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
     rng = random.Random(seed)
     drawn = draw_scenario(rng, quorum_loss=quorum_loss, leases=leases, witnesses=witnesses)
     if zones:
         drawn = with_zones(drawn, rng)
+    if identities:
+        drawn = with_identities(drawn, rng)
     if upgrades:
         return replace(
             drawn, upgrades=True, exceptions=False, snapshot_entries=drawn.snapshot_entries or 20
@@ -245,7 +259,10 @@ def replay_command(
     upgrades = scenario is not None and scenario.upgrades and not machine
     coordination = scenario is not None and scenario.coordination
     zones = scenario is not None and bool(scenario.zones)
-    draw = partial(scenario_for_seed, seed, quorum_loss=quorum_loss, zones=zones)
+    identities = scenario is not None and scenario.identities
+    draw = partial(
+        scenario_for_seed, seed, quorum_loss=quorum_loss, zones=zones, identities=identities
+    )
     leases = scenario is not None and scenario.leases and not draw().leases
     witnesses = scenario is not None and scenario.witnesses and not draw().witnesses
     draw = partial(draw, witnesses=witnesses)
@@ -257,6 +274,8 @@ def replay_command(
         words.append("--witnesses")
     if zones:
         words.append("--zones")
+    if identities:
+        words.append("--identities")
     if quorum_loss:
         words.append("--quorum-loss")
     if upgrades:

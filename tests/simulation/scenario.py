@@ -15,6 +15,7 @@ __all__ = [
     "with_leases",
     "CLIENT_FAULTS",
     "FAULTS",
+    "IDENTITY_FAULTS",
     "KEY_PERIODS",
     "RELIABLE",
     "WITNESS_FAULTS",
@@ -24,6 +25,7 @@ __all__ = [
     "draw_scenario",
     "with_coordination",
     "with_exceptions",
+    "with_identities",
     "with_keys",
     "with_machine",
     "with_witnesses",
@@ -87,6 +89,8 @@ LEASE_FAULTS: Final[Mapping[str, float]] = {
 WITNESS_FAULTS: Final[Mapping[str, float]] = {"deposed leader": 12.0, "move": 15.0}
 #: The same for the faults that every scenario with `Scenario.zones` has.
 ZONE_FAULTS: Final[Mapping[str, float]] = {"join": 3.0, "learner departure": 15.0}
+#: The same for the faults that every scenario with `Scenario.identities` has.
+IDENTITY_FAULTS: Final[Mapping[str, float]] = {"new identity": 3.0}
 #: The member faults that every scenario with coordination has, and those that it keeps if drawn.
 _COORDINATION_FAULTS: Final = ("crash leader", "isolate leader", "pause leader", "clock jump")
 _OPTIONAL_COORDINATION_FAULTS: Final = (
@@ -172,6 +176,7 @@ class Scenario:
         read_lease: The duration that the nodes declare. With 0, only an operator turns leases on.
         witnesses: Run a worker beside each member, whose strong queries carry that member's term.
         zones: One letter for the zone of each node, in the order in which they start. See `with_zones`.
+        identities: Restart nodes as new peers with empty disks. See `with_identities`.
         key_limit: Reuse idempotency keys that expire within seconds, with this many at most, and purge
             the group. With 0, keys have their default limits. See `with_keys`.
     """
@@ -205,6 +210,7 @@ class Scenario:
     read_lease: float = 0.0
     witnesses: bool = False
     zones: str = ""
+    identities: bool = False
     key_limit: int = 0
 
     @property
@@ -339,6 +345,17 @@ def with_zones(drawn: Scenario, rng: random.Random) -> Scenario:
         joiners=max(drawn.joiners, 6 - drawn.nodes),
         max_voters=rng.choice((3, 3, 5)),
         faults={**drawn.faults, **ZONE_FAULTS},
+    )
+
+
+def with_identities(drawn: Scenario, rng: random.Random) -> Scenario:
+    """Add restarts under new identities. About half of the groups are volatile."""
+    is_volatile = rng.random() < 0.6 and not (drawn.exceptions or drawn.quorum_loss)
+    return replace(
+        drawn,
+        identities=True,
+        volatile_nodes=_ALL_NODES if is_volatile else drawn.volatile_nodes,
+        faults={**drawn.faults, **IDENTITY_FAULTS},
     )
 
 

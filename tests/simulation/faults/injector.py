@@ -92,6 +92,7 @@ class FaultInjector:
             "corrupt snapshot": self._corrupt_snapshot,
             "change read lease": operator.change_read_lease,
             "learner departure": self._learner_departure,
+            "new identity": self._new_identity,
             "suspend": self._suspend,
             "deposed leader": lambda record: self._run_script(self._deposed_leader(record)),
             "move": lambda record: self._run_script(self._move(record)),
@@ -198,6 +199,15 @@ class FaultInjector:
             self._budget.expect_removal(node, _LONG_OUTAGE_SECONDS[1])
             node.crash()
             self._later(5.0, _LONG_OUTAGE_SECONDS[1], node.start)
+
+    def _new_identity(self, record: _Record) -> None:
+        """Restart a node as a new peer with an empty disk, at its old address or at a new one."""
+        node = self._world.random_node()
+        if node is not None and self._budget.can_lose(node):
+            record()
+            node.crash(power_loss=self._rng.random() < 0.3)
+            node.lose_identity(keeps_address=self._rng.random() < 0.6)
+            self._later(0.05, 1.0, node.start)
 
     def _power_failure(self, record: _Record) -> None:
         """Cut the power of all machines at once."""

@@ -266,11 +266,13 @@ def _refuse(link: Link) -> None:
 class SimTransport:
     """The `Transport` of one simulated process."""
 
-    def __init__(self, network: SimNetwork, loop: VirtualLoop, peer: PeerId) -> None:
+    def __init__(
+        self, network: SimNetwork, loop: VirtualLoop, peer: PeerId, address: str = ""
+    ) -> None:
         self.network: Final = network
         self.loop: Final = loop
         self.peer: Final = peer
-        self.address: Final = address_of(peer)
+        self.address: Final = address or address_of(peer)
         self.links: dict[SimLink, None] = {}
         self._accept: Callable[[Link], None] = _refuse
 

@@ -188,8 +188,8 @@ class SimNode(MonitoredNode):
     def __init__(
         self, context: RunContext, listener: NodeListener, name: str, directory: Path
     ) -> None:
-        self._secret: Final = SecretKey.from_bytes(context.rng.randbytes(32))
-        self.peer_id: Final = self._secret.peer
+        self._secret = SecretKey.from_bytes(context.rng.randbytes(32))
+        self.peer_id = self._secret.peer
         super().__init__(name, bytes(self.peer_id), PlainStore(b""))
         self.disk: Final = SimDisk(name, directory)
         self.witness_files = SimWitnessFiles(self.disk) if context.scenario.witnesses else None
@@ -213,7 +213,22 @@ class SimNode(MonitoredNode):
         self._transport: SimTransport | None = None
         self._clock_error_ms = context.rng.randrange(-2000, 2000)
         self._policy: Final = self._draw_policy()
-        context.addresses.append(address_of(self.peer_id))
+        self._address = address_of(self.peer_id)
+        context.addresses.append(self._address)
+
+    def lose_identity(self, *, keeps_address: bool) -> None:
+        """Turn a stopped node into a new peer with an empty disk. Bootstrap lists follow its address."""
+        assert not self.is_up
+        context = self._context
+        self.disk.wipe()
+        self._secret = SecretKey.from_bytes(context.rng.randbytes(32))
+        self.peer_id = self._secret.peer
+        self.peer = bytes(self.peer_id)
+        context.trace(f"{self.name} becomes {self.peer_id.short}")
+        context.ledger.counts["addresses reused"] += keeps_address
+        if not keeps_address:
+            place = context.addresses.index(self._address)
+            self._address = context.addresses[place] = address_of(self.peer_id)
 
     @property
     def upload_seconds(self) -> float:
@@ -334,7 +349,9 @@ class SimNode(MonitoredNode):
         return store
 
     async def _main(self, loop: VirtualLoop) -> None:
-        transport = self._transport = SimTransport(self._context.network, loop, self.peer_id)
+        transport = self._transport = SimTransport(
+            self._context.network, loop, self.peer_id, self._address
+        )
         addresses = self._context.addresses[:_BOOTSTRAP_PEERS]
         discovery = DiscoveryService(
             self._secret,
