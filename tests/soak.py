@@ -236,6 +236,16 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         2 * len(_UPGRADED_BACKENDS),
         _upgrade,
     ),
+    **{
+        f"restarts-{join}": SoakPart(
+            f"12 restarts in turn with default settings, {summary}", 1, _campaign("restarts", join)
+        )
+        for join, summary in (
+            ("minimal", "without a state machine"),
+            ("machine", "with a user's state machine in memory"),
+            ("storage", "with a user's store"),
+        )
+    },
     "leases": SoakPart("25 faults of members that read under leases", 1, _campaign("leases")),
     "witnesses": SoakPart("25 faults of hosts whose workers read", 1, _campaign("witnesses")),
     "mixed-code": SoakPart(

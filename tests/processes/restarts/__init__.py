@@ -1,0 +1,1 @@
+"""Three processes with default settings are restarted in turn, for each way to join a group."""
