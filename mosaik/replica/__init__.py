@@ -11,7 +11,7 @@ Each entry imports only those below it.
 * `snapshots/` takes, sends and restores snapshots, and has the log pruned.
 * `apply/` feeds committed entries to the state machine.
 * `port` is how the parts see the core and send it inputs.
-* `service` is all that a replica knows of `mosaik.services`.
+* `service` is the interface through which `mosaik.services` follow its life.
 * `log/` opens, writes and repairs the log.
 * `state` holds what handles can observe, and `rotation` retires old group keys.
 * `telemetry/` has counters, events and limits for the status.
@@ -21,6 +21,6 @@ Each entry imports only those below it.
   `turns` schedules the driver.
 * `identity/` and `calls/` have the types that clients need too.
 
-Everything here runs on the event loop. Only the store's blocking calls run on another thread.
+Everything here runs on the event loop. Only the work on the store, snapshots and files runs on threads.
 docs/explanation/architecture.md follows a command through these parts.
 """

@@ -48,7 +48,10 @@ class Service:
         """Finish pending work before a graceful close, within a limited time."""
 
     async def erase_after_leaving(self, archive: SnapshotArchive | None) -> bool:
-        """Erase the remains of a deleted durable log. Return True if no file holds a value afterwards."""
+        """Erase the remains of a deleted durable log. Return True if no file holds a value afterwards.
+
+        That answer is for the whole node, so only a service that accounts for every file may give it.
+        """
         return False
 
     async def detach(self) -> None:

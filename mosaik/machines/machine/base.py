@@ -438,7 +438,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         )
 
     def _mosaik_kind(self) -> MachineKind:
-        """Give the runtime of a group the parts that replicate effects; see `kind_of`."""
+        """Give the replica of a group the parts that replicate effects; see `kind_of`."""
         # Not at the top, because a process that only defines the class needs no runtime.
         from mosaik.machines.machine.replication.kind import EffectsKind
 

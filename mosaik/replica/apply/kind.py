@@ -1,4 +1,4 @@
-"""`MachineKind`: all that the runtime knows about how a state machine is replicated.
+"""`MachineKind`: all that the replica knows about how a state machine is replicated.
 
 Theory of operation
 -------------------

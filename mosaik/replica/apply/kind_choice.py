@@ -9,7 +9,7 @@ from mosaik.replica.apply.replay.kind import ReplayKind
 
 @runtime_checkable
 class _HasKind(Protocol):
-    """A machine that brings its own kind, as `Machine` does. So the runtime need not import it."""
+    """A machine that brings its own kind, as `Machine` does. So the replica need not import it."""
 
     def _mosaik_kind(self) -> MachineKind: ...
 

@@ -1,6 +1,6 @@
 """A request: commands that are submitted together, and the reporting of their outcomes.
 
-The runtime keeps its books per request, not per command. Requests differ in the function that
+The replica keeps its books per request, not per command. Requests differ in the function that
 receives their outcomes:
 
 * `resolve_each` serves consecutive calls of ``execute``, which share a request. Each has a future.

@@ -1,6 +1,6 @@
 """What a group has done on this node: counters, latency histograms and a timeline of events.
 
-The runtime records here once per batch, never per command, so recording is always on. Everything runs
+The replica records here once per batch, never per command, so recording is always on. Everything runs
 on the event loop. Other threads see only the immutable copies that `Activity.report` returns.
 """
 
@@ -250,7 +250,7 @@ class CommandCounts:
 
 
 class Activity:
-    """The recorder of one group on this node. The runtime increments ``counters`` directly."""
+    """The recorder of one group on this node. The replica increments ``counters`` directly."""
 
     def __init__(self, group: Digest) -> None:
         self._group = group

@@ -1,4 +1,4 @@
-"""`EngineStore`: an open store on any `Engine`, which all its `Store` handles share.
+"""`EngineStore`: an open store, which commits batches to any `Engine`. All its `Store` handles share it.
 
 Theory of operation
 -------------------

@@ -1,6 +1,6 @@
 """A `Machine` in a running group: the leader runs its commands, and every member applies their effects.
 
-* `kind` is what the runtime sees of it. It builds the parts below.
+* `kind` is what the replica sees of it. It builds the parts below.
 * `leader/` runs commands, migrations and timers.
 * `executor` applies the logged effects, with the `migration_parts`.
 * `code` compares the class with the machine specs in the log, and `spec_builder` makes the next one.

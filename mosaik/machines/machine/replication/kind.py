@@ -1,4 +1,4 @@
-"""`EffectsKind`, which gives a group's runtime the leader, executor and schema checks of a `Machine`."""
+"""`EffectsKind`, which gives a group's replica the leader, executor and schema checks of a `Machine`."""
 
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain

@@ -1,4 +1,4 @@
-"""`RunnerPaging`, through which a group's runtime moves the rows of a `Machine` to a file."""
+"""`RunnerPaging`, through which a group's replica moves the rows of a `Machine` to a file."""
 
 from collections.abc import Iterator
 from itertools import chain

@@ -1,4 +1,4 @@
-"""`ReplayKind`, which gives a group's runtime the leader, executor and schema checks of a `StateMachine`."""
+"""`ReplayKind`, which gives a group's replica the leader, executor and schema checks of a `StateMachine`."""
 
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,8 @@
 """The problems that the status reports: what is wrong, in a sentence, and what the operator should do.
 
 Each feature has one file with its texts and its checks. Those of the backup are in
-`mosaik.services.backup.problems`. `catalog` lists them all, and `diagnosis` runs the checks.
+`mosaik.services.backup.problems`. `catalog` lists them all, and `diagnosis` runs the checks. It also has
+those that hide others or need several features, such as that of the quorum.
 
 No message quotes an error, because its text may contain application data.
 """

@@ -19,18 +19,19 @@ from mosaik.services.status.problems import (
 from mosaik.services.status.problems.texts import describe
 from mosaik.services.status.reports import Problem
 
+#: The reference lists them in this order.
 CATALOG: Final = {
-    **access.TEXTS,
-    **calls.TEXTS,
-    **cluster.TEXTS,
-    **idempotency.TEXTS,
-    **limits.TEXTS,
-    **members.TEXTS,
     **node.TEXTS,
-    **resources.TEXTS,
     **store.TEXTS,
-    **tasks.TEXTS,
+    **cluster.TEXTS,
+    **members.TEXTS,
+    **access.TEXTS,
     **upgrades.TEXTS,
+    **resources.TEXTS,
+    **limits.TEXTS,
+    **idempotency.TEXTS,
+    **calls.TEXTS,
+    **tasks.TEXTS,
     **BACKUP_PROBLEMS,
 }
 
