@@ -12,6 +12,7 @@ from tests.platforms import needs_posix
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]
 
 
+@pytest.mark.timeout(1200)  # It takes almost three minutes, and far longer on a busy computer.
 async def test_rolling_upgrade_under_load_keeps_everything_that_was_acknowledged(
     tmp_path: Path,
 ) -> None:
