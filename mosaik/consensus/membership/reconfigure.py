@@ -20,7 +20,8 @@ goodbye only shortens a wait. The removal passes the same checks as any other, s
 A disconnected voter is replaced in the same way if `succession` finds a learner for it. A flapping link could
 then pass a vote back and forth. So a learner that has rejoined with its log, or for which a voter was already
 removed, is *damped*: it causes no such replacement until no member has reconnected for
-``dead_voter_timeout``. A restarted node is a new replica, so damping does not delay a rolling restart.
+``dead_voter_timeout``. A restarted node is a new replica, so damping does not delay a rolling restart. Nor
+is a learner damped that rejoins at a disconnected voter's address: that node has got its old disk back.
 
 `zones` chooses among the learners, and says when a vote should move to another zone. A move has the lowest
 priority, and waits until all voters respond. The voter that it removes is told to rejoin as a learner.
@@ -214,7 +215,7 @@ def _add_learner(core: Core) -> None:
             joined=core.log.last_index + 1,
         )
         propose(core, core.configuration.with_member(learner))
-        if _has_log(core, learner):
+        if _has_log(core, learner) and not succession.has_taken_over_address(core, learner):
             _damp(core, learner.replica)
             _prolong_damping(core)
         core.send(member.replica, JoinReply(core.config_index, core.me))

@@ -54,6 +54,12 @@ def successor_of(core: Core, voter: Member, learners: list[Member]) -> Member | 
     return zones.next_voter(core, others, candidates)
 
 
+def has_taken_over_address(core: Core, learner: Member) -> bool:
+    """Return True if the learner has the address of a disconnected durable voter."""
+    durable = [each for each in zones.voters_of(core) if not each.volatile]
+    return any(_has_address_of(core, learner, voter) for voter in durable)
+
+
 def _has_address_of(core: Core, learner: Member, voter: Member) -> bool:
     """Return True if the learner is the only bonded peer that announces one of the voter's addresses.
 

@@ -71,6 +71,20 @@ def durable_voter_is_succeeded_at_its_address() -> None:
 
 
 @rule(
+    "a durable voter that gets its disk back succeeds the node that ran at its address meanwhile",
+    bug("it is damped", returns(succession.has_taken_over_address, False)),
+)
+def voters_return_in_turn_after_a_start_without_their_disks() -> None:
+    transcript = full_group(3, ":1", ":2", ":3")
+    do(transcript, "crash 3", "node 4 :3", "bond all", "run 3")
+    do(transcript, "crash 2", "node 5 :2", "bond all", "run 3")
+    assert voters(transcript, 1) == [1, 4, 5]
+    do(transcript, "crash 4", "start 3", "bond all", "run 3.5")
+    do(transcript, "crash 5", "start 2", "bond all", "run 3.5")
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
     "a voter is absent only if it has no bond and was silent for an election timeout",
     bug("there is no delay", edits(succession.absent_voters, "< since", "< core.now")),
     bug(
