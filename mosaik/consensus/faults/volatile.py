@@ -90,7 +90,7 @@ def update_suspicion(core: Core) -> None:
     if state.is_suspected and not was_suspected:
         core.report_quorum_lost(
             "a majority of the in-memory voters has probably restarted under new identities, and lost the "
-            f"log. Unless they are only cut off, {START_OVER}",
+            f"log. If all nodes run and each reports this, {START_OVER}",
             has_new_cause=True,
         )
 
@@ -104,7 +104,9 @@ def _seems_restarted(core: Core) -> bool:
     if not configuration.members:  # A newcomer has only the survivors' statuses to go by.
         survivors = [each for each in statuses.values() if each.member and each.bootstrapped]
         is_volatile = core.parameters.volatile and all(each.volatile for each in survivors)
-        return bool(survivors) and is_volatile
+        # If this node has kept its identity, the survivors' loss check must have time to end first.
+        has_waited = core.now > core.leaderless_since + 3 * core.parameters.bootstrap_timeout
+        return bool(survivors) and is_volatile and has_waited
     present = {core.me, *filter(core.is_reachable, configuration.voters)}
     has_newcomer = any(configuration.of_peer(peer) is None for peer in statuses)
     has_quorum = has_majority(configuration.voters, present)

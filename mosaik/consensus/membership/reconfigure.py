@@ -113,14 +113,17 @@ def next_change(core: Core) -> None:
     if not can_change(core):
         return
     _append_barrier(core)
-    if not any(_remove(core, each, _barrier_of(core, each)) for each in _due_for_removal(core)):
+    if any(_remove(core, each, _barrier_of(core, each)) for each in _due_for_removal(core)):
+        return
+    if not _promote_successor(core):
         _add_learner(core)
 
 
 def has_pending_change(core: Core) -> bool:
     """Return True if `next_change` may have something to do, now or after a commit."""
     state = core.reconfigure
-    return bool(state.joiners or state.removals) or any(_due_for_removal(core))
+    has_requests = bool(state.joiners or state.removals)
+    return has_requests or state.has_just_removed or any(_due_for_removal(core))
 
 
 def needs_heartbeat(core: Core) -> bool:
@@ -138,6 +141,7 @@ def needs_heartbeat(core: Core) -> bool:
 def on_elected(core: Core) -> None:
     """Reset the state of an earlier leadership. Pending removals are kept, because callers wait for them."""
     core.reconfigure.joiners = {}
+    core.reconfigure.has_just_removed = False
     core.reconfigure.move = None
     core.reconfigure.heartbeat_index = core.log.last_index + 1
 
@@ -159,6 +163,7 @@ def on_heartbeat(core: Core) -> None:
         if not removed and (learner := next_voter(core)) is not None:
             promote(core, learner)
     _move_vote(core)
+    core.reconfigure.has_just_removed = False
     core.reconfigure.heartbeat_index = core.log.last_index
 
 
@@ -173,7 +178,27 @@ def on_commit(core: Core) -> None:
                     _confirm_removal(core, replica, waiter)
                 if not removal.waiters and core.is_reachable(replica):
                     core.send(replica, JoinReply(0, core.me, NOT_A_MEMBER))
+                core.reconfigure.has_just_removed = True
     next_change(core)
+
+
+def _promote_successor(core: Core) -> bool:
+    """Fill a removed voter's place before the next heartbeat, because two voters survive no failure."""
+    if not core.reconfigure.has_just_removed or (learner := _waiting_successor(core)) is None:
+        return False
+    active = (each for each in core.leader.progress.values() if each.catch_up.heartbeats)
+    if any(each.match_index < core.config_index for each in active):
+        return False  # A better learner may be about to acknowledge the removal.
+    promote(core, learner)
+    return True
+
+
+def _waiting_successor(core: Core) -> Member | None:
+    """Return the learner to promote now, if a voter was removed for it."""
+    learner = next_voter(core)
+    if learner is not None and core.leader.progress[learner.replica].catch_up.is_successor:
+        return learner
+    return None
 
 
 def on_join_request(core: Core, sender: Replica, request: JoinRequest) -> None:
@@ -437,8 +462,7 @@ def _next_succession(core: Core) -> tuple[Replica, Replica] | None:
     absent = succession.absent_voters(core)
     if not absent or any(not each.waiters for each in core.reconfigure.removals.values()):
         return None
-    promoted = next_voter(core)
-    if promoted is not None and core.leader.progress[promoted.replica].catch_up.is_successor:
+    if _waiting_successor(core) is not None:
         return None
     ready = _ready_learners(core, as_successor=True)
     learners = [each for each in ready if not _is_damped(core, each.replica)]

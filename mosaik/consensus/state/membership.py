@@ -104,7 +104,8 @@ class ReconfigureState:
 
     `joiners` are the replicas to add as learners, by peer id. `heartbeat_index` is the last log index at the
     previous heartbeat, which a caught-up member has reached. `move` is the member whose role `zones` has
-    wanted to change for the last `move_heartbeats` heartbeats.
+    wanted to change for the last `move_heartbeats` heartbeats. The leader `has_just_removed` a member if
+    that was committed since the previous heartbeat.
     """
 
     joiners: dict[bytes, Member] = field(default_factory=dict[bytes, Member])
@@ -112,6 +113,7 @@ class ReconfigureState:
     heartbeat_index: int = 0
     move: Member | None = None
     move_heartbeats: int = 0
+    has_just_removed: bool = False
 
     def on_reset(self) -> None:
         self.joiners = {}

@@ -118,6 +118,8 @@ def departed_voter_is_kept_while_another_is_silent() -> None:
         edits(
             reconfigure._replace_departed, "if progress.catch_up.is_successor and", "if False and"
         ),
+        # As if it had stored the removal too late to be promoted before a heartbeat.
+        returns(reconfigure._promote_successor, False),
     ),
 )
 def one_learner_replaces_one_of_two_departed_voters() -> None:

@@ -115,6 +115,21 @@ def absent_voter_is_kept_while_another_is_silent() -> None:
 
 
 @rule(
+    "a successor is promoted as soon as the removal is committed",
+    bug("it waits for a heartbeat", returns(reconfigure._promote_successor, False)),
+)
+def leader_dies_just_after_a_removal() -> None:
+    transcript = with_spare()
+    do(transcript, "submit 1 a", "run 2", "unbond 1 3")
+    for _ in range(200):
+        if 3 in voters(transcript, 2):
+            do(transcript, "run 0.01")
+    assert 3 not in voters(transcript, 2)
+    do(transcript, "run 0.05", "crash 1", "bond all", "run 6")
+    assert view_of(transcript, 2).online
+
+
+@rule(
     "a voter that was cut off rejoins, and succeeds another only once the links are stable",
     bug("it is not damped", returns(reconfigure._has_log, False)),
     bug("damping ends too soon", edits(reconfigure.on_bonded, "_prolong_damping(core)", "pass")),
@@ -149,7 +164,7 @@ def outranked_spare_does_not_undo_damping() -> None:
 
 @rule(
     "a learner that replaces a departed voter does not also replace an absent one",
-    bug("it does", edits(reconfigure._next_succession, "promoted is not None", "False")),
+    bug("it does", returns(reconfigure._waiting_successor, None)),
 )
 def one_learner_succeeds_one_of_two_voters() -> None:
     transcript = group(1, 2, 3, 4, 5, more="volatile")
@@ -204,6 +219,19 @@ def newcomers_at_old_addresses_prove_no_loss() -> None:
             assert view.online
             assert not view.suspects_loss
             assert view.cluster_id == view_of(transcript, 2).cluster_id
+
+
+@rule(
+    "a newcomer reports no restarted majority while the survivors may still be checking for a loss",
+    bug("it does", edits(volatile._seems_restarted, " and has_waited", "")),
+)
+def newcomer_waits_for_the_loss_check() -> None:
+    transcript = full_group(3, *["volatile"] * 3)
+    do(transcript, "crash 2", "crash 3", "run 3", "node 4 volatile", "bond all")
+    do(transcript, "run 5")
+    assert not view_of(transcript, 4).suspects_loss
+    do(transcript, "run 4")
+    assert view_of(transcript, 4).suspects_loss
 
 
 @rule(

@@ -158,7 +158,7 @@ def removal_does_not_hasten_promotion() -> None:
     "committed",
     bug(
         "it waits for the next heartbeat",
-        edits(step._conclude, "if core.reconfigure.removals:", "if False:"),
+        edits(step._conclude, "core.reconfigure.removals or ", ""),
     ),
 )
 def removal_starts_as_soon_as_barrier_is_stored() -> None:
