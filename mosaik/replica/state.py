@@ -8,6 +8,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -67,6 +68,7 @@ class GroupState:
         leading_term: The term that this node leads, once it has been online in it; otherwise 0.
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
+        first_online_at: The loop time at which this node first came online.
         has_been_ready: True once this node has been online without waiting for a vote.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
         fenced: The index at which this member's state differed from the majority's, or 0.
@@ -89,6 +91,7 @@ class GroupState:
         self.leading_term: Watch[int] = Watch(0)
         self.online: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
+        self.first_online_at = inf
         self.has_been_ready = False
         self.term = 0
         self.commit_index = 0
@@ -286,6 +289,8 @@ class StatePublisher:
         leading = self._state.leading_term
         if leading.value != self._elected_term:
             leading.set(self._elected_term if online.value else 0)
+        if online.value and self._state.first_online_at == inf:
+            self._state.first_online_at = asyncio.get_running_loop().time()
         view = self._state.last_view
         if online.value and view is not None and not view.awaits_vote:
             self._state.has_been_ready = True

@@ -6,6 +6,7 @@ import pytest
 
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
+from mosaik.services.status.problems import cluster
 from tests.support.members import Member, Members
 
 
@@ -28,6 +29,22 @@ async def test_learner_awaits_a_dead_voters_place_unless_it_has_been_ready(
     found = await remedies(spare)
     assert "member_unreachable" in found
     assert "awaiting_vote" not in found
+
+
+async def test_spare_that_cannot_reach_a_live_voter_becomes_ready(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster, "_PROMOTION_TIMEOUT", 1.0)
+    consensus = {"max_voters": 3, "dead_voter_timeout": 3, "heartbeat_interval": 0.3}
+    _, voter, _ = await members.form(3, consensus=consensus)
+    spare = await members.add()
+    members.world.hub.partition([voter.node.peer], [spare.node.peer])
+    await spare.start()
+    assert "awaiting_vote" in await remedies(spare)
+    await asyncio.sleep(5)
+    assert (await remedies(spare)).keys() & {"awaiting_vote", "member_unreachable"} == {
+        "member_unreachable"
+    }
 
 
 async def test_restarted_majority_is_reported_everywhere_with_a_remedy_that_works(

@@ -1,5 +1,6 @@
 """The problems of the cluster: no quorum or leader, a split, a differing state, and catching up."""
 
+import asyncio
 from collections.abc import Iterator
 from typing import Final
 
@@ -13,6 +14,8 @@ from mosaik.services.status.problems.texts import describe
 from mosaik.services.status.reports import GroupReport, Problem
 
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
+#: Seconds beyond ``dead_voter_timeout`` within which a leader promotes a learner that is due.
+_PROMOTION_TIMEOUT: Final = 60.0
 
 TEXTS: Final = {
     "not_bootstrapped": (
@@ -30,8 +33,8 @@ TEXTS: Final = {
     "majority_restarted": (
         "critical",
         "A majority of the in-memory voters has probably restarted under new identities, and lost the log.",
-        f"If they are only cut off, repair the network. Otherwise {START_OVER}. Until then, weak "
-        "queries on a survivor can read its copy.",
+        "They may only be cut off, so check the other nodes and the network. If all nodes run and each "
+        f"reports this, {START_OVER}. Until then, weak queries on a survivor can read its copy.",
     ),
     "no_leader": (
         "critical",
@@ -125,6 +128,16 @@ def zone_problems(report: GroupReport) -> Iterator[Problem]:
         zone = max(zones, key=votes.count)
         if 2 * (count := votes.count(zone)) >= len(votes):
             yield describe(TEXTS, "zone_holds_quorum", zone=zone, count=count, voters=len(votes))
+
+
+def awaits_vote(running: RunningGroup) -> bool:
+    """Return True if this node is not ready before it votes.
+
+    The wait is limited, because a learner takes a voter for dead that only the learner cannot reach.
+    """
+    state = running.state
+    deadline = state.first_online_at + running.settings.dead_voter_timeout + _PROMOTION_TIMEOUT
+    return not state.has_been_ready and asyncio.get_running_loop().time() < deadline
 
 
 def catch_up_progress(report: GroupReport) -> str:

@@ -82,7 +82,7 @@ def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:
 def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> Iterator[Problem]:
     if view.suspects_loss:
         yield problem("majority_restarted")
-    if report.online and not running.state.has_been_ready:
+    if report.online and cluster.awaits_vote(running):
         yield problem("awaiting_vote")
     if view.leader is not None and not (report.members and view.bootstrapped):
         yield problem("catching_up", progress=cluster.catch_up_progress(report))
