@@ -140,8 +140,9 @@ def check_addresses(bootstrap: Iterable[str], *, is_tcp: bool, mdns: bool) -> tu
 class _TicketReader:
     """Reads a ticket file for each connection.
 
-    The file may be half written, or its ticket may not have begun. So the last two other tokens that it held
-    are presented too, until they expire. A member accepts any valid one.
+    The file may be half written, or its ticket may not have begun. So the newest and the oldest unexpired
+    token that it held before are presented too. The oldest outlasts a series of bad ones, which a client
+    cannot recognize. A member accepts any valid one.
     """
 
     def __init__(self, path: str | None) -> None:
@@ -162,7 +163,8 @@ class _TicketReader:
                 raise
             return sorted(earlier)
         ticket = Ticket(Jwt.class_, file.content.strip())
-        self._tickets = list(dict.fromkeys((ticket, *earlier)))[:3]
+        self._tickets = list(dict.fromkeys((ticket, *earlier)))
+        del self._tickets[2:-1]
         return sorted(self._tickets)
 
 

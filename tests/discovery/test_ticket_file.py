@@ -136,6 +136,10 @@ async def test_client_presents_its_good_ticket_beside_a_bad_file(holder: Holder)
         assert holder.first in read()
     holder.path.unlink()
     assert set(read()) == {holder.first, early}
+    for number in range(4):
+        holder.issue(TICKETS.issuer(f"wrong-{number}"))
+        assert holder.first in read()
+    assert len(read()) == 3
 
 
 @needs_posix("symbolic links")
@@ -205,7 +209,7 @@ BUGS: dict[str, tuple[Change, Callable[[Holder], Awaitable[None]]]] = {
         test_slow_read_does_not_undo_a_reload,
     ),
     "client forgets its ticket": (
-        edits(_TicketReader.__call__, "[:3]", "[:1]"),
+        edits(_TicketReader.__call__, "[2:-1]", "[3:]"),
         test_client_presents_its_good_ticket_beside_a_bad_file,
     ),
 }
