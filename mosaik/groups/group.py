@@ -189,7 +189,8 @@ class Group(Generic[C, Q, R]):
 
         Args:
             work: An asynchronous function. Its argument is the fencing token, which is the Raft term.
-                Tokens rise within one cluster. They start over if a group in memory is lost.
+                Tokens rise within one cluster. They start over if a group in memory is lost, or if a new
+                node bootstraps a second cluster. Set ``bootstrap_expect`` to prevent the latter.
 
         Raises:
             ConfigError: ``work`` is not a function.
