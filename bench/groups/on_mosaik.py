@@ -62,9 +62,10 @@ class Mosaik:
             for node in self.cluster:
                 node.settings["storage"]["encryption_key_file"] = str(key)
         if self._backup is not None:
-            url = self.cluster.directory.with_name("backup").as_uri()
+            bucket = self.cluster.directory.with_name("backup")
+            bucket.mkdir(parents=True, exist_ok=True)
             for node in self.cluster:
-                node.settings["backup"] = {"url": url, **self._backup}
+                node.settings["backup"] = {"url": bucket.as_uri(), **self._backup}
         self.addresses = [each.public for each in routes[:3]]
         for node, route in zip(self.cluster, routes, strict=False):
             node.settings["network"].update(_network_settings(route, self.addresses))

@@ -79,7 +79,7 @@ def recover() -> None:
 @click.option(
     "--ignore-backup",
     is_flag=True,
-    help="Plan even if the continuous backup is newer, and lose the commands that only it holds.",
+    help="Plan even if the continuous backup is newer or unreadable, and lose what only it holds.",
 )
 @snapshot_search_option
 @offline_config_option
@@ -97,7 +97,8 @@ def plan(
     """Plan a new cluster from the surviving stores.
 
     URLS are all surviving stores, or copies of them. The newest log or snapshot is chosen, and the plan
-    says which entries are lost. No plan is written if the configured continuous backup is newer.
+    says which entries are lost. No plan is written if the configured continuous backup is newer, or cannot
+    be read.
 
     Changes no entry, term or vote, but the storage engine may run its crash recovery.
     """

@@ -140,8 +140,8 @@ class _Stage:
         ``retention``. An argument that is omitted keeps the value of the node's ``[backup]`` section.
 
         Args:
-            url: ``s3://bucket/prefix`` or ``file:///absolute/path``. Several groups may share it. None
-                turns the backup off for this group.
+            url: ``s3://bucket/prefix`` or ``file:///absolute/path``. The bucket or directory must exist.
+                Several groups may share it. None turns the backup off for this group.
             retention: Seconds for which earlier states stay restorable; a week by default.
             interval: Seconds between two uploads of new entries, at most 60; 5 by default.
             hold: The most bytes of log that this node keeps while the backup lacks them; 1 GiB by default.

@@ -80,6 +80,7 @@ class Shipped:
 
     def __init__(self, history: History, directory: Path) -> None:
         self.history, self.directory = history, directory
+        (directory / "bucket").mkdir()
         self.url = (directory / "bucket").as_uri()
         self.bucket = open_bucket(self.url)
 
@@ -363,6 +364,7 @@ async def test_memory_of_merging_and_fetching_is_far_below_the_size_of_the_backu
     tmp_path: Path,
 ) -> None:
     noise = Random(0).randbytes(500_000)
+    (tmp_path / "bucket").mkdir()
     bucket, log = open_bucket(url := (tmp_path / "bucket").as_uri()), Log(61, padding=noise)
     await log.put_base(bucket, 1, 1, [Random(n).randbytes(500_000) for n in range(60)])
     runs = await log.put_runs(bucket, *((at, at + 6) for at in range(1, 61, 6)))

@@ -24,6 +24,7 @@ def test_restore_of_a_later_log_format_is_refused_and_writes_nothing(
 ) -> None:
     cls = RunHeader if later == "run" else HardState
     monkeypatch.setattr(logs, cls.__name__, partial(cls, log_format=LOG_FORMAT + 1))
+    (tmp_path / "bucket").mkdir()
     bucket, log = open_bucket((tmp_path / "bucket").as_uri()), logs.Log()
     base = asyncio.run(log.put_base(bucket, 0, 10))
     asyncio.run(log.put_run(bucket, 10, 20))

@@ -40,6 +40,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.chdir(tmp_path)
     for name in ("group.key", "idle.key"):
         GroupKey.generate().write_file(name)
+    (tmp_path / "bucket").mkdir()
     bucket = (tmp_path / "bucket").as_uri()
     Path("mosaik.toml").write_text(CONFIG.format(url=bucket))
     return bucket

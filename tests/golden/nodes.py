@@ -154,6 +154,7 @@ def _client(node: _Node, keys: Path) -> Client[Any, Any, Any]:
 
 async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
     """Create a node's data directory and its continuous backup, and return the ids of its groups."""
+    await asyncio.to_thread(Path(f"{variant}.continuous").mkdir)
     url = continuous_url(variant)
     async with _running(keys, data_dir, variant, url) as node, _client(node, keys) as client:
         await node.store.upgrade()

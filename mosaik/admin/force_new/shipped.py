@@ -22,10 +22,9 @@ from mosaik.storage.backup.format import LogHeader
 def compare_with_backup(plan: RecoveryPlan, url: str | None, *, accept_loss: bool) -> RecoveryPlan:
     """Return the plan with the loss that the backup at ``url`` shows. Blocks.
 
-    A backup that cannot be read only causes a warning, because it may be lost along with the voters.
-
     Raises:
-        ConfigError: The backup is newer than the chosen store, and ``accept_loss`` is False.
+        ConfigError: The backup cannot be read or is newer than the chosen store, and ``accept_loss`` is
+            False.
     """
     if not url:
         if not plan.complete:
@@ -38,10 +37,14 @@ def compare_with_backup(plan: RecoveryPlan, url: str | None, *, accept_loss: boo
         bucket = open_bucket(url, keys_in_use().keys)
         newer = run_blocking(lambda: _find_newer(plan, bucket))
     except MosaikError as error:
-        warn(
-            f"the plan was not compared with the continuous backup, which may be newer: {error}. "
-            "If you can make it readable, plan again"
+        problem = (
+            f"the plan was not compared with the continuous backup, which may be newer: {error}"
         )
+        if not accept_loss:
+            raise ConfigError(
+                f"{problem}. If the backup is lost too, plan again with --ignore-backup"
+            ) from error
+        warn(problem)
         return plan
     if newer is None:
         return plan

@@ -15,7 +15,7 @@ from typing import Final
 
 from mosaik._util.pacing import Backoff
 from mosaik.encoding.digest import short
-from mosaik.errors import UnexpectedStore
+from mosaik.errors import MosaikError, UnexpectedStore
 from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.open import OpenedLog
@@ -100,12 +100,12 @@ async def list_until_answered(
                 return await call()
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
             log.warning(
-                "%s: not bootstrapping until %s can be checked for an earlier cluster's %s: %r. "
-                "Repair that store, or correct [%s] url",
+                "%s: not bootstrapping until %s can be checked for an earlier cluster's %s: %s. "
+                "Repair that store. To bootstrap without it, change or remove [%s] url",
                 config,
                 url,
                 section,
-                error,
+                error if isinstance(error, MosaikError) else repr(error),
                 section,
             )
         timeout += _LIST_TIMEOUT

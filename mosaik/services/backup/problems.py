@@ -16,7 +16,8 @@ BACKUP_PROBLEMS: Final = {
     "backup_failing": (
         "warning",
         "This node cannot {action} the backup, because of {error}.",
-        "The node retries. Its log has the error; check [backup] url, the credentials and the free space.",
+        "The node retries, and its log has the error. Mount or create the directory, or check [backup] url, "
+        "the credentials and the free space.",
     ),
     "backup_gap": (
         "warning",

@@ -33,11 +33,13 @@ class FileSnapshotStore:
     """A `SnapshotStore` with one file per object, readable only by its owner.
 
     A file is written under a temporary name, synced and renamed. Then the directory is synced.
-    ``directory`` is absolute, and the first `put` creates it.
+    ``directory`` is absolute, and the first `put` creates it. With ``must_exist``, a missing directory
+    is an outage instead, because it may be on a share that is not mounted.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, must_exist: bool = False) -> None:
         self.directory = directory
+        self._must_exist = must_exist
         self._url = str(StorageURL.from_path("file", directory))
 
     @property
@@ -54,7 +56,7 @@ class FileSnapshotStore:
         action = f"write snapshot {name}"
         try:
             with self._translate_errors(action):
-                await run_to_completion(run_io(self.directory, self._create_directory))
+                await run_to_completion(run_io(self.directory, self._prepare_directory))
             async with self._open(partial, "xb", action) as file:
                 unsynced = 0
                 async for block in blocks:  # Its errors are the caller's and are not translated.
@@ -100,16 +102,28 @@ class FileSnapshotStore:
         require_valid_name(name, self.url)
         return self.directory / name
 
-    def _create_directory(self) -> None:
+    def _prepare_directory(self) -> None:
+        if self._must_exist:
+            if not self.directory.exists():
+                raise self._missing_directory()
+            return
         make_directory(self.directory)
         # Another thread, or a process that was killed, may have created it without syncing yet.
         sync_directory(self.directory.parent)
+
+    def _missing_directory(self) -> SnapshotUnavailable:
+        return SnapshotUnavailable(
+            "the directory does not exist. Mount its share, or create the directory if it is new",
+            url=self.url,
+        )
 
     async def _list(self, prefix: str) -> list[str]:
         with self._translate_errors("list the snapshots"):
             try:
                 names = await run_io(self.directory, lambda: os.listdir(self.directory))
             except FileNotFoundError:
+                if self._must_exist:
+                    raise self._missing_directory() from None
                 return []
         return [name for name in names if name.startswith(prefix)]
 

@@ -24,6 +24,7 @@ def configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def ship(directory: Path, *, count: int, term: int = 2, cluster_id: bytes = CLUSTER_ID) -> Path:
     """Ship the log of a voter that is then lost, and return the object's path."""
     _, entries = contents(survivor(directory, 2, count=count, term=term), 2)
+    (directory / "bucket").mkdir()
     bucket = open_bucket((directory / "bucket").as_uri())
     stored = asyncio.run(bucket.put_run(RunHeader(identity().group, cluster_id), entries))
     return directory / "bucket" / stored.name
@@ -78,9 +79,18 @@ def test_plan_ignores_a_backup_that_is_no_newer_or_of_another_cluster(
     assert "mosaik log restore" not in capsys.readouterr().err
 
 
-def test_plan_with_an_unreadable_backup_is_written_with_a_warning(
-    tmp_path: Path, capsys: Capsys
+@pytest.mark.parametrize("reason", ["corrupt", "Mount its share"])
+def test_plan_with_an_unreadable_backup_is_refused_unless_it_is_ignored(
+    tmp_path: Path, capsys: Capsys, reason: str
 ) -> None:
-    ship(tmp_path, count=90).write_bytes(b"corrupt")
-    plan(tmp_path)
+    if reason == "corrupt":
+        ship(tmp_path, count=90).write_bytes(b"corrupt")
+    output = tmp_path / "plan.json"
+    command = ["recover", "plan", survivor(tmp_path, 1), "-o", str(output)]
+    assert main(command) != 0
+    assert not output.exists()
+    error = capsys.readouterr().err
+    assert reason in error
+    assert "--ignore-backup" in error
+    assert main([*command, "--ignore-backup"]) == 0
     assert "not compared with the continuous backup" in capsys.readouterr().err

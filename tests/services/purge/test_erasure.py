@@ -162,6 +162,7 @@ async def index_build_is_stopped(scene: Scene) -> None:
 
 async def backup_has_an_earlier_cluster(scene: Scene) -> None:
     nodes = scene.nodes
+    (nodes.directory / "bucket").mkdir()
     nodes.backup_url = (nodes.directory / "bucket").as_uri()
     await nodes.start("sqlite")
     await nodes.store_and_delete()
@@ -211,6 +212,7 @@ async def test_exit_status_is_0_only_after_the_remedies(nodes: Nodes, arrange: A
 
 
 async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(nodes: Nodes) -> None:
+    (nodes.directory / "bucket").mkdir()
     nodes.backup_url = (nodes.directory / "bucket").as_uri()
     group = await nodes.start("lmdb")
     await nodes.store_and_delete()

@@ -157,6 +157,8 @@ async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
 async def test_backup_in_the_data_directory_is_named_without_advice_to_delete_it(
     nodes: Nodes,
 ) -> None:
+    (nodes.directory / "sqlite").mkdir(0o700)
+    (nodes.directory / "sqlite" / "backup").mkdir()
     nodes.backup_url = (nodes.directory / "sqlite" / "backup").as_uri()
     group = await nodes.start("sqlite", machine=Counter)
     (obstacle,) = (await group.purge()).obstacles

@@ -28,6 +28,7 @@ from mosaik.storage.backup.format import (
 )
 from mosaik.storage.framework.format.metadata import refuse_later_log_format
 from mosaik.storage.snapshots.contract import SnapshotStore
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.snapshots.registry import open_snapshot_store
 from mosaik.storage.snapshots.stalls import StallWatch
 
@@ -44,7 +45,10 @@ def open_bucket(url: str, keys: Keys = ()) -> Bucket:
         raise ConfigError(
             "the URL of a backup has the form file:///absolute/path or s3://bucket/prefix"
         )
-    return Bucket(open_snapshot_store(url, data_dir=None), keys)
+    store = open_snapshot_store(url, data_dir=None)
+    if isinstance(store, FileSnapshotStore):
+        store = FileSnapshotStore(store.directory, must_exist=True)
+    return Bucket(store, keys)
 
 
 class Bucket:

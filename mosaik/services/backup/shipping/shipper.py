@@ -150,9 +150,14 @@ class Shipper(Service):
 
     async def _list_clusters(self) -> list[str]:
         """Return the ids of the clusters of this group that have objects, with any parameters."""
-        objects = await self._bucket.list_related(
-            Chain.of(self._group.port.config.group_id, b"", ())
-        )
+        chain = Chain.of(self._group.port.config.group_id, b"", ())
+        try:
+            objects = await self._bucket.list_related(chain)
+        except Exception as error:
+            # The status then says why the node does not bootstrap.
+            self._pass_retries.fail(error, self._loop.time())
+            raise
+        self._pass_retries.reset()
         return sorted({each.chain.cluster[:10] for each in objects})
 
     async def flush(self, index: int | None = None) -> None:

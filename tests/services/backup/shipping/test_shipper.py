@@ -275,6 +275,7 @@ async def visit(directory: Path, url: str, *keys: EncryptionKey) -> set[str]:
 @pytest.mark.slow
 async def test_each_key_has_its_chain_and_a_node_without_one_ships_nothing(tmp_path: Path) -> None:
     bucket, old, new = tmp_path / "bucket", EncryptionKey.generate(), EncryptionKey.generate()
+    bucket.mkdir()
     assert await visit(tmp_path / "node", bucket.as_uri(), old) == set()
     assert await visit(tmp_path / "node", bucket.as_uri(), new, old) == set()
     assert await visit(tmp_path / "plain", bucket.as_uri()) == {"backup_unencrypted"}
