@@ -664,9 +664,9 @@ tests:
   - name: MosaikBackupStopped
     interval: 15s
     input_series:
-      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_forked",severity="warning"}'
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="backup_forked",severity="critical"}'
         values: 1+0x60
-      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_forked",severity="warning"}'
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="backup_forked",severity="critical"}'
         values: 1 0+0x59
     alert_rule_test:
       - eval_time: 12m

@@ -757,7 +757,8 @@ class Group(Generic[C, Q, R]):
 
         Args:
             end_cluster: Leave even if this node is the only voter. That ends the cluster and
-                discards its data.
+                discards its data. A continuous backup stays; move its objects away before you create
+                the group again.
 
         Raises:
             ConfigError: This node is the only voter and ``end_cluster`` is false. The group keeps

@@ -60,6 +60,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.membership import Replica
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.apply.row_storage import RowStorage
 from mosaik.replica.apply.versions.code import require_stored_spec
@@ -387,6 +388,7 @@ class RunningGroup:
         try:
             if not self._served:
                 self._sole_store = opened.describe().url if _is_sole(opened) else ""
+                await self._refuse_rollback(opened)
                 await require_stored_spec(self.host.applier.code, opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
@@ -464,6 +466,14 @@ class RunningGroup:
         is_exclusive = self.port.is_store_exclusive = opened.store.is_exclusive
         files = self.node.witness_files if is_exclusive else None
         self._driver.witness = None if files is None else WitnessPublisher(files)
+
+    async def _refuse_rollback(self, opened: OpenedLog) -> None:
+        if opened.volatile or not _is_sole_voter(opened):
+            return
+        cluster_id = opened.recovered.hard_state.cluster_id
+        for service in self.services.values():
+            if refusal := await service.find_rollback(cluster_id, opened.recovered.last_id.index):
+                raise refusal
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)
@@ -750,6 +760,12 @@ class RunningGroup:
 def _is_sole(opened: OpenedLog) -> bool:
     configurations = opened.recovered.configurations
     return bool(configurations) and len(configurations[-1][1].members) == 1
+
+
+def _is_sole_voter(opened: OpenedLog) -> bool:
+    configurations, state = opened.recovered.configurations, opened.recovered.hard_state
+    replica = Replica(bytes(opened.recovered.peer), state.store, state.incarnation)
+    return bool(configurations) and configurations[-1][1].voters == (replica,)
 
 
 def _require_not_durable_member(core: Consensus) -> None:

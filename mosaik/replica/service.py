@@ -31,6 +31,13 @@ class Service:
         """Return the searches for an earlier cluster that must end before this node bootstraps one."""
         return []
 
+    async def find_rollback(self, cluster_id: bytes, last_index: int) -> StorageError | None:
+        """Return a refusal if the cluster has committed beyond ``last_index``, within a limited time.
+
+        A sole voter asks before it first serves, because it has no peer that would notice the loss.
+        """
+        return None
+
     def log_hold(self) -> LogHold | None:
         """Return the entries that must not be pruned yet. Only one service of a replica may have a hold."""
         return None

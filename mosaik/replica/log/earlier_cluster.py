@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from shlex import quote
-from typing import Final
+from typing import Final, TypeVar
 
 from mosaik._util.pacing import Backoff
 from mosaik.encoding.digest import short
@@ -24,6 +24,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
+T = TypeVar("T")
 Search = Callable[[], Awaitable[UnexpectedStore | None]]
 
 #: Seconds for the first listing of a store. Each further attempt gets that much more.
@@ -89,8 +90,8 @@ async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
 
 
 async def list_until_answered(
-    config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[list[str]]]
-) -> list[str]:
+    config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[T]]
+) -> T:
     """Try until the store answers. An outage that takes all data directories may affect it too."""
     backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
     timeout = _LIST_TIMEOUT

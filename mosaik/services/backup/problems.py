@@ -5,7 +5,7 @@ from typing import Final
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.backup.service import shipper_of
 
-#: The part of `CATALOG` that is about the backup. The group serves as usual, so all are warnings.
+#: The part of `CATALOG` that is about the backup. The group serves as usual through all of them.
 BACKUP_PROBLEMS: Final = {
     "backup_lagging": (
         "warning",
@@ -26,10 +26,11 @@ BACKUP_PROBLEMS: Final = {
         "raise [backup] hold. Each member reports this for a day.",
     ),
     "backup_forked": (
-        "warning",
+        "critical",
         "This node has stopped its backup, which has another entry than its log at index {index:,}.",
-        "A copy of this cluster ships to the same URL, or its disks were rolled back. Stop the copy, and "
-        "give the cluster that you keep a new [backup] url.",
+        "If the disks were rolled back, the backup has acknowledged commands that the group lacks: keep "
+        "it, or restore it. If a copy of this cluster ships to the same URL, stop the copy. Then give "
+        "the cluster that you keep a new [backup] url.",
     ),
     "backup_corrupt": (
         "warning",

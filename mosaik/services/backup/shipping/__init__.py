@@ -12,11 +12,13 @@ storage backend, so it works with every store and every machine.
 * Every member holds back the pruning of what the bucket lacks, because any of them may lead next. Beyond
   its limit, on a full disk or for a purge it prunes anyway. A new *base* then follows a *gap*.
 * Before it writes or deletes, a member compares the checksums in the names with its own log. If they differ,
-  another copy of the cluster ships there too, and the member stops for good.
+  another copy of the cluster ships there too, and the member stops shipping for good.
 * *Upkeep* ships further bases, merges runs and deletes what has expired. It has a task of its own, so that it
   delays no run. It is planned anew from each listing, so any member can finish what another has begun.
 
 The group never waits for any of this, except for a limited time when it closes and in a purge.
+Only a start can be refused: that of an empty member or a sole voter that lacks what the bucket has. See
+`refusals`.
 
 `shipper` runs all that, and `upkeep` is its second task. `listing` is what a member knows of the bucket,
 `schedule` decides what is due, `source` reads the log, `gaps` notices what is missing, and `status` reports.

@@ -9,7 +9,6 @@ import logging
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
 from math import inf
-from shlex import quote
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -19,9 +18,8 @@ from mosaik._util.pacing import Backoff
 from mosaik.config import BackupSection
 from mosaik.errors import MosaikError, UnexpectedStore
 from mosaik.primitives.hard_state import LogId
-from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.log.earlier_cluster import ADVICE, Search, list_until_answered
+from mosaik.replica.log.earlier_cluster import Search, list_until_answered
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.service import LogHold, Service
 from mosaik.replica.snapshots.inventory import index_of
@@ -31,6 +29,7 @@ from mosaik.services.backup.reports import BackupPurgeReport, BackupReport
 from mosaik.services.backup.shipping import status
 from mosaik.services.backup.shipping.gaps import Gaps
 from mosaik.services.backup.shipping.listing import Listing
+from mosaik.services.backup.shipping.refusals import refuse_bootstrap, refuse_shorter_log
 from mosaik.services.backup.shipping.schedule import Schedule
 from mosaik.services.backup.shipping.source import LogSource
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
@@ -38,6 +37,8 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 
 #: Seconds for which a closing group, and a member's turn in a purge, wait for the last runs.
 _FLUSH_TIMEOUT: Final = 5.0
+#: Seconds for which a sole voter waits for a listing before it starts.
+_START_TIMEOUT: Final = 5.0
 #: Seconds for which a report waits for a listing, and a closing log for the cancelled tasks.
 _BRIEF_WAIT: Final = 1.0
 
@@ -138,18 +139,11 @@ class Shipper(Service):
 
     async def _search_earlier_cluster(self) -> UnexpectedStore | None:
         url = self.url
-        clusters = await list_until_answered(self._group.config, url, "backup", self._list_clusters)
-        if not clusters:
-            return None
-        return UnexpectedStore(
-            f"not bootstrapping a second cluster, because {url} already holds a backup of this group, from "
-            f"cluster {format_some(clusters)}. {ADVICE} run `mosaik log restore {quote(url)} --new-cluster` "
-            "on one node. To start empty instead, set [backup] url to another location",
-            found="an empty log",
-        )
+        objects = await list_until_answered(self._group.config, url, "backup", self._list_group)
+        return refuse_bootstrap(url, objects)
 
-    async def _list_clusters(self) -> list[str]:
-        """Return the ids of the clusters of this group that have objects, with any parameters."""
+    async def _list_group(self) -> list[BackupObject]:
+        """Return the objects of this group, from any cluster and with any parameters."""
         chain = Chain.of(self._group.port.config.group_id, b"", ())
         try:
             objects = await self._bucket.list_related(chain)
@@ -158,7 +152,21 @@ class Shipper(Service):
             self._pass_retries.fail(error, self._loop.time())
             raise
         self._pass_retries.reset()
-        return sorted({each.chain.cluster[:10] for each in objects})
+        return objects
+
+    async def find_rollback(self, cluster_id: bytes, last_index: int) -> UnexpectedStore | None:
+        try:
+            async with asyncio.timeout(_START_TIMEOUT):
+                objects = await self._list_group()
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            message = "starting without having compared the log with the backup"
+            detail = str(error) if isinstance(error, MosaikError) else repr(error)
+            self._group.port.activity.record(
+                "backup_failed", message, logging.WARNING, detail=detail
+            )
+            return None
+        chain = Chain.of(self._group.port.config.group_id, cluster_id, ())
+        return refuse_shorter_log(self.url, objects, chain, last_index)
 
     async def flush(self, index: int | None = None) -> None:
         """Try for a limited time to ship the log up to ``index`` or to its end, even as a follower."""

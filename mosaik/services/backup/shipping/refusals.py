@@ -1,0 +1,46 @@
+"""The errors with which a backup keeps a group from starting without its history. No I/O."""
+
+from collections.abc import Iterable, Sequence
+from shlex import quote
+
+from mosaik.errors import UnexpectedStore
+from mosaik.replica.bonds.bootstrap_guard import format_some
+from mosaik.replica.log.earlier_cluster import ADVICE
+from mosaik.services.backup.bucket.names import BackupObject, Chain
+
+
+def refuse_bootstrap(url: str, related: Sequence[BackupObject]) -> UnexpectedStore | None:
+    """Return the refusal of an empty log, if the group has any objects."""
+    if not related:
+        return None
+    clusters = sorted({each.chain.cluster[:10] for each in related})
+    prefixes = sorted({each.chain.group for each in related})
+    return UnexpectedStore(
+        f"not bootstrapping a second cluster, because {url} already holds a backup of this group, from "
+        f"cluster {format_some(clusters)}. {ADVICE} run `mosaik log restore {quote(url)} --new-cluster` "
+        "on one node. To start empty instead, as after leave(end_cluster=True), move away the objects "
+        f"whose names begin with {format_some(prefixes)}, or set [backup] url to another location",
+        found="an empty log",
+    )
+
+
+def refuse_shorter_log(
+    url: str, related: Iterable[BackupObject], chain: Chain, last_index: int
+) -> UnexpectedStore | None:
+    """Return the refusal of a sole voter's log, if its cluster has shipped more under any encryption key.
+
+    Only committed entries are shipped, and none is committed without the sole voter.
+    """
+    own = [each for each in related if each.chain._replace(key=chain.key) == chain]
+    newest = max(own, key=lambda each: each.last, default=None)
+    if newest is None or newest.last <= last_index:
+        return None
+    return UnexpectedStore(
+        f"not serving, because this sole voter's log ends at index {last_index}, but its backup ends at "
+        f"{newest.end}. The store was probably rolled back, and lacks acknowledged commands. To get them "
+        f"back, set the data directory and the store aside, and run `mosaik log restore {quote(url)} "
+        f"--new-cluster --group {chain.group} --cluster {chain.cluster}`. To serve this log anyway, as "
+        "when a copy of this node has written the backup, set [backup] url to another location",
+        expected=url,
+        found=f"a log up to index {last_index}",
+    )
