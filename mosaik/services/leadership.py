@@ -21,8 +21,8 @@ that is ready, and does not wait for its tasks.
 
 **The rest** only spreads the load: the node that starts first, or survives longest, would lead nearly all
 groups. A node with many groups regularly looks at those that it leads, and transfers a few at a time. The
-target must have been preferred for a while, over the same bond, and have no problem at all. Such a move can
-wait, so it is left out while a task runs in the group.
+target must have been preferred for a while, over the same bond, and have no problem that affects a leader.
+Such a move can wait, so it is left out while a task runs in the group.
 
 A leader that an application or operator has chosen is *pinned* (`mosaik.consensus.raft.transfer`). It stays,
 unless it cannot read the data or a call has needed other code.
@@ -47,6 +47,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import Fit, StatusReply
 from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.backup.problems import BACKUP_PROBLEMS
 from mosaik.services.status.problems.catalog import DISABLING
 
 #: A node with fewer groups moves no leaders.
@@ -66,9 +67,10 @@ _DELAY_RESET_AFTER: Final = 2 * _MAX_DELAY
 _MAX_FIT_TIMEOUTS: Final = 30
 #: A member with one of these problems would hand the leadership on.
 _UNABLE: Final = DISABLING | {"diverged", "cluster_lost"}
-#: Unserved logs belong to other groups, and a node's limits do not depend on where the leaders are.
+#: Unserved logs belong to other groups, and a node's limits do not depend on where the leaders are. A
+#: follower ships the backup if the leader cannot.
 _NO_OBSTACLES: Final = frozenset(
-    ("unserved_logs", "limit_nearly_reached", "memory_low", "disk_low")
+    ("unserved_logs", "limit_nearly_reached", "memory_low", "disk_low", *BACKUP_PROBLEMS)
 )
 
 #: The fit of a voter's code, and its reluctance.
