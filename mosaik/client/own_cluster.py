@@ -14,12 +14,16 @@ new cluster if both of these hold:
 * No member of its own cluster answers at any known address, except those that report `ClusterLost`. A
   cluster without a quorum may get it back.
 
+It never returns to a cluster that it has left, which lacks all that the client has seen since. A host of
+the old cluster may well boot again while the new one is restarting.
+
 A node that has no cluster yet is accepted, because it serves nothing. It disconnects its clients when it
 joins one.
 """
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
@@ -28,6 +32,9 @@ from mosaik.errors import DialCause, DialError
 from mosaik.services.server.wire import Member
 
 log = logging.getLogger("mosaik.client")
+
+#: The most clusters that a client remembers having left. A group in memory begins one at each restart.
+_MAX_LEFT: Final = 1024
 
 
 class Affiliation(Protocol):
@@ -52,8 +59,8 @@ class OtherCluster(DialError):
         super().__init__(message, DialCause.WRONG_PEER)
 
 
-class OldClusterAnswers(OtherCluster):
-    """The client would follow another cluster, but a member of its own is still running."""
+class ClusterConflict(OtherCluster):
+    """The client would follow another cluster, but has left it before, or its own is still running."""
 
 
 class OwnCluster:
@@ -65,6 +72,7 @@ class OwnCluster:
 
     def __init__(self, configured: Sequence[str], find_member: FindMember) -> None:
         self.id = b""
+        self._left: Final = deque[bytes](maxlen=_MAX_LEFT)
         self._configured: Final = frozenset(configured)
         self._find_member = find_member
         self._deciding = asyncio.Lock()
@@ -90,6 +98,11 @@ class OwnCluster:
                 await self._follow(address, cluster)
 
     async def _follow(self, address: str, cluster: bytes) -> None:
+        if cluster in self._left:
+            raise ClusterConflict(
+                f"{self._describe(address, cluster)}, and this client has left that cluster. To go back "
+                "to it on purpose, stop the newer cluster, and open a new client or restart this process"
+            )
         previous = self.id
 
         def objects(member: Affiliation) -> bool:
@@ -101,13 +114,14 @@ class OwnCluster:
         if self.id == cluster:
             return
         if survivor is not None or self.id != previous:
-            raise OldClusterAnswers(
+            raise ClusterConflict(
                 f"{self._describe(address, cluster)}, and is not used while the member at "
                 f"{survivor or 'a configured address'} answers. If that cluster has replaced the "
                 "client's, stop this member"
             )
         self.id = cluster
         if previous:
+            self._left.append(previous)
             log.warning(
                 "following the new cluster %s at %s, because cluster %s is lost or does not answer. "
                 "The new cluster may lack commands that the old one has acknowledged",

@@ -26,7 +26,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from mosaik._util.pacing import jittered, run_staggered
 from mosaik.client.connection import MemberStarting, MemberUnavailable
-from mosaik.client.own_cluster import Affiliation, OldClusterAnswers, OwnCluster
+from mosaik.client.own_cluster import Affiliation, ClusterConflict, OwnCluster
 from mosaik.errors import (
     DialCause,
     DialError,
@@ -332,8 +332,8 @@ def addresses_of(members: Iterable[Member]) -> list[str]:
 
 
 def describe_conflict(errors: Iterable[MosaikError]) -> str:
-    """Return a sentence to append, which names the member that keeps the client from a new cluster; or ""."""
-    return next((f". {each}" for each in errors if isinstance(each, OldClusterAnswers)), "")
+    """Return a sentence to append, which says what keeps the client from another cluster; or ""."""
+    return next((f". {each}" for each in errors if isinstance(each, ClusterConflict)), "")
 
 
 def most_specific(errors: Sequence[MosaikError]) -> MosaikError:

@@ -216,6 +216,29 @@ async def first_address_decides_the_cluster_of_an_operator(hosts: Hosts) -> None
     assert [each.peer for each in (await status).members] == [copy.network.peer.hex()]
 
 
+async def client_does_not_return_to_a_cluster_that_it_has_left(hosts: Hosts) -> None:
+    """The old hosts boot again while the restored node is down."""
+    first, second = await hosts.production()
+    copy = await hosts.copy()
+    client, operator = hosts.client(first, copy), hosts.operator(first, copy)
+    assert await client.query(Counter.Value()) == LATEST
+    await operator.status()
+    await asyncio.gather(first.stop(), second.stop())
+    assert await client.query(Counter.Value()) == BACKED_UP
+    await operator.status()
+    await copy.stop()
+    first = await hosts.start("first", expect=2)
+    await hosts.start("second", first, expect=2)
+    await first.group.when().online()
+    assert "open a new client" in await failure_of(client.query(Counter.Value()), QueryOffline)
+    assert "open a new client" in await failure_of(operator.status(), DialError)
+    assert await hosts.client(first, copy).query(Counter.Value()) == LATEST
+    waiting = client.execute(ONE)
+    await leave_time(1)
+    await hosts.start("copy", expect=2)
+    assert (await waiting).result == BACKED_UP + 1
+
+
 Rule = Callable[[Hosts], Awaitable[None]]
 RULES: dict[Rule, list[Bug]] = {
     members_name_only_their_configuration: [
@@ -240,6 +263,12 @@ RULES: dict[Rule, list[Bug]] = {
             edits(Router._run, "not self._search.cluster.accepts(current.status.cluster)", "0"),
         ),
         bug("the operator's request waits for the join", skips(operator_protocol._require_cluster)),
+    ],
+    client_does_not_return_to_a_cluster_that_it_has_left: [
+        bug(
+            "a left cluster is followed",
+            edits(OwnCluster._follow, "cluster in self._left", "False"),
+        )
     ],
     first_address_decides_the_cluster_of_an_operator: [
         bug("the fastest decides", edits(Operator.__init__, "head_start=_GRACE", "head_start=0"))
