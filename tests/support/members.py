@@ -25,6 +25,7 @@ class Member:
         storage: What ``with_log_storage`` gets.
         consensus: Arguments of `ConsensusConfig`.
         snapshots: Arguments of `SnapshotPolicy`.
+        backup: The URL of the continuous backup.
         group: The handle of the last start.
     """
 
@@ -34,6 +35,7 @@ class Member:
     storage: Any = "sqlite"
     consensus: dict[str, Any] = field(default_factory=dict[str, Any])
     snapshots: dict[str, Any] = field(default_factory=dict[str, Any])
+    backup: str | None = None
     group: Group[Any, Any, Any] = field(init=False, repr=False)
 
     def join(self) -> Group[Any, Any, Any]:
@@ -41,6 +43,7 @@ class Member:
         self.group = (
             self.node.groups.with_key(KEY)
             .with_snapshots(SnapshotPolicy(**self.snapshots))
+            .with_backup(self.backup, interval=0.05)
             .with_state_machine(self.machine())
             .with_log_storage(self.storage)
             .with_consensus_config(fast(**self.consensus))
