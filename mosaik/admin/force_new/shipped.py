@@ -3,20 +3,25 @@
 The backup holds only committed entries. So those that the chosen store lacks were probably acknowledged.
 """
 
+import asyncio
 from contextlib import aclosing
+from typing import Final
 
 from msgspec.structs import replace
 
 from mosaik.admin.force_new.plan import RecoveryPlan
 from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import run_blocking
-from mosaik.errors import ConfigError, MosaikError
+from mosaik.errors import ConfigError, MosaikError, SnapshotUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
 from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.backup.format import LogHeader
+
+#: Seconds for the listing. A share whose server is lost may never answer.
+_LIST_TIMEOUT: Final = 60.0
 
 
 def compare_with_backup(plan: RecoveryPlan, url: str | None, *, accept_loss: bool) -> RecoveryPlan:
@@ -66,11 +71,14 @@ async def _find_newer(plan: RecoveryPlan, bucket: Bucket) -> BackupObject | None
     """Return the cluster's newest object if it is ahead of the chosen store. Closes the bucket."""
     chain = Chain.of(bytes.fromhex(plan.group), bytes.fromhex(plan.cluster_id), ())
     try:
-        own = [it for it in await bucket.list(chain.group) if it.chain.cluster == chain.cluster]
+        objects = await asyncio.wait_for(bucket.list(chain.group), _LIST_TIMEOUT)
+        own = [it for it in objects if it.chain.cluster == chain.cluster]
         newest = max(own, key=lambda each: each.last, default=None)
         if newest is None or not await _is_ahead(bucket, newest, plan.position):
             return None
         return newest
+    except TimeoutError:
+        raise SnapshotUnavailable("the listing has timed out", url=bucket.url) from None
     finally:
         await bucket.close()
 

@@ -79,10 +79,12 @@ def test_plan_ignores_a_backup_that_is_no_newer_or_of_another_cluster(
     assert "mosaik log restore" not in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("reason", ["corrupt", "Mount its share"])
+@pytest.mark.parametrize("reason", ["corrupt", "Mount its share", "timed out"])
 def test_plan_with_an_unreadable_backup_is_refused_unless_it_is_ignored(
-    tmp_path: Path, capsys: Capsys, reason: str
+    tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
+    if reason == "timed out":
+        monkeypatch.setattr("mosaik.admin.force_new.shipped._LIST_TIMEOUT", 0)
     if reason == "corrupt":
         ship(tmp_path, count=90).write_bytes(b"corrupt")
     output = tmp_path / "plan.json"
