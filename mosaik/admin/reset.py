@@ -24,7 +24,8 @@ from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_locat
 from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.offline import open_offline
-from mosaik.storage.registry import load_plugin, probe_storage
+from mosaik.storage.registry import probe_storage
+from mosaik.storage.server_url import SERVERS
 from mosaik.storage.url import StorageURL, is_memory_url
 
 
@@ -113,8 +114,7 @@ def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, files: SnapshotFil
 
 def _is_missing(url: str, data_dir: Path) -> bool:
     parsed = StorageURL.parse(url)
-    plugin = load_plugin(parsed.scheme.rpartition("+")[2])
-    if getattr(plugin, "remote", False) and not parsed.query.get("store"):
+    if parsed.scheme.rpartition("+")[2] in SERVERS.values() and not parsed.query.get("store"):
         return False  # ambiguous: opening the URL reports that it must name a store
     probe = probe_storage(parsed, peer=bytes(DIGEST_SIZE), data_dir=data_dir)
     return bool(probe.missing) if probe is not None else is_memory_url(url)

@@ -24,6 +24,7 @@ from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.storage.adapter.plugin import (
+    ClassPlugin,
     instance_url,
     open_instance,
     plugin_of_class,
@@ -33,10 +34,11 @@ from mosaik.storage.engine import Probe
 from mosaik.storage.extras import driver_remedy
 from mosaik.storage.framework.deletion import Deletion
 from mosaik.storage.framework.pool import Store
+from mosaik.storage.options import read_options
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SERVERS, normalize
-from mosaik.storage.url import StorageURL, read_options
+from mosaik.storage.url import StorageURL
 
 _REINSTALL: Final = ". The package metadata is of another release; install mosaik-raft again"
 
@@ -189,7 +191,8 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
     scheme, plus, wrapped = url.scheme.partition("+")
     plugin = load_plugin(scheme)
     if not plugin.wraps:
-        if plus:
+        # In mongodb+srv://host, the plus sign is for the driver.
+        if plus and not (url.host and isinstance(plugin, ClassPlugin)):
             raise ConfigError(
                 f"{scheme} storage wraps no other backend, so no plus sign may follow it"
             )

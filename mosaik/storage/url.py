@@ -9,16 +9,13 @@ directory. On Windows a path begins with its drive: ``lmdb:///C:/data/log``.
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Final, Self
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import msgspec
 
 from mosaik._system.paths import from_url_path, starts_with_drive, to_url_path
-from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
-
-O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 
 _SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*")
 _SIZE: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(B|KiB|MiB|GiB|TiB|KB|MB|GB|TB)?", re.IGNORECASE)
@@ -245,34 +242,6 @@ def _malformed(scheme: str, text: str) -> ConfigError:
     )
 
 
-def _from_text(kind: type, value: Any) -> Any:
-    if issubclass(kind, Size | Seconds) and isinstance(value, str | int):
-        return kind.parse(value)
-    # This is how a msgspec hook rejects a type.
-    raise NotImplementedError(f"options of type {kind.__name__} are unsupported")
-
-
 def is_memory_url(url: str) -> bool:
     """Return True if a name or URL refers to the in-memory backend."""
     return url.partition(":")[0] == "memory"
-
-
-_SYNC_REMEDY: Final = (
-    'every write is synced, so remove the option. For speed without durability, use "memory"'
-)
-
-
-def read_options(url: StorageURL, options: type[O]) -> O:
-    """Convert a URL's options into their struct."""
-    names = [field.encode_name for field in msgspec.structs.fields(options)]
-    for name in url.query:
-        if name not in names:
-            hint = _SYNC_REMEDY if name == "sync" else did_you_mean(name, names)
-            raise ConfigError(f"{url.scheme} storage has no option {name!r}; {hint}")
-    for field in msgspec.structs.fields(options):
-        if field.required and field.encode_name not in url.query:
-            raise ConfigError(f"{url.scheme} storage needs the option {field.encode_name!r}")
-    try:
-        return msgspec.convert(dict(url.query), options, strict=False, dec_hook=_from_text)
-    except (msgspec.ValidationError, ValueError) as error:
-        raise ConfigError(f"an option of {url} is invalid: {error}") from error

@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.storage import Size, StorageURL
-from mosaik.storage.url import read_options
+from mosaik.storage.options import read_options
 
 
 class Mode(StrEnum):

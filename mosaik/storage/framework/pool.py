@@ -17,6 +17,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.framework.log import GroupLog
 from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.options import keywords_of
 from mosaik.storage.url import mask_option
 
 C = TypeVar("C")
@@ -108,12 +109,12 @@ def _is_unusable(store: EngineStore) -> bool:
 
 
 def _differences(old: msgspec.Struct, new: msgspec.Struct) -> str:
-    before, after = msgspec.structs.asdict(old), msgspec.structs.asdict(new)
+    before, after = keywords_of(old), keywords_of(new)
     return ", ".join(
         f"{name}={mask_option(name, str(before.get(name)))} there and "
-        f"{name}={mask_option(name, str(value))} here"
-        for name, value in after.items()
-        if before.get(name) != value
+        f"{name}={mask_option(name, str(after.get(name)))} here"
+        for name in after | before
+        if before.get(name) != after.get(name)
     )
 
 

@@ -15,8 +15,9 @@ import msgspec
 
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
+from mosaik.storage.options import read_options
 from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
-from mosaik.storage.url import Seconds, StorageURL, read_options
+from mosaik.storage.url import Seconds, StorageURL
 
 if TYPE_CHECKING:
     from obstore import GetResult
