@@ -14,8 +14,8 @@ from mosaik.storage import StorageURL, skip_mosaik_tables
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.backends.sql.postgres import postgresql
 from mosaik.storage.backends.sql_tables.schema import metadata, stores, version_table_name
+from mosaik.storage.options import read_options
 from mosaik.storage.server_url import SERVERS, normalize
-from mosaik.storage.url import read_options
 
 
 def is_own(name: str | None, type_: str, parent_names: object) -> bool:

@@ -15,11 +15,13 @@ import tomllib
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self, cast, get_args, get_origin
+from urllib.parse import quote, unquote
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from mosaik._util.secret_file import holds_credential
+from mosaik._util.urls import mask_option, mask_url
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
@@ -49,6 +51,7 @@ _ADDRESSES: Final = {"advertise", "bootstrap"}
 _LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encryption_key_files"}
 #: A group's name is in lower case, so that a variable can spell it.
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
+_OPTIONS: Final = "storage.options"
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
 _BACKSLASH_REMEDY: Final = "put a path with backslashes in single quotes, or use forward slashes"
 _USE_BACKUP: Final = (
@@ -82,7 +85,23 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
     predecessor_timeout: Annotated[float, msgspec.Meta(ge=0, le=10**7)] = 25.0
 
 
-class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
+class _Masked(msgspec.Struct, frozen=True):
+    """A section whose ``repr`` masks its `url` and `options`."""
+
+    def __rich_repr__(self) -> list[tuple[str, Any]]:
+        shown = asdict(self)
+        if shown.get("url"):
+            shown["url"] = mask_url(shown["url"])
+        if options := shown.get("options"):
+            shown["options"] = {name: mask_option(name, value) for name, value in options.items()}
+        return [*shown.items()]
+
+    def __repr__(self) -> str:
+        settings = ", ".join(f"{name}={value!r}" for name, value in self.__rich_repr__())
+        return f"{type(self).__name__}({settings})"
+
+
+class StorageSection(_Masked, frozen=True, kw_only=True):
     """The `[storage]` section: the log store. Without `url`, logs are kept in memory."""
 
     url: str | None = None
@@ -90,6 +109,28 @@ class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
     previous_encryption_key_files: tuple[str, ...] = ()
     rows: Literal["memory", "file"] = "memory"
     row_memory: Annotated[int, msgspec.Meta(ge=MIN_ROW_MEMORY)] = DEFAULT_ROW_MEMORY
+    options: dict[str, str] = {}
+
+    def full_url(self) -> str | None:
+        """Return `url` with `options`, which replace its own of the same name. It may hold secrets.
+
+        Raises:
+            ConfigError: There are options, but no `url`.
+        """
+        if not self.options:
+            return self.url
+        if self.url is None:
+            raise ConfigError(
+                f"[storage.options] has {', '.join(self.options)}, but applies only to [storage] url; "
+                "set that, or remove the options"
+            )
+        base, _, query = self.url.partition("?")
+        base = base if "://" in base else f"{base}://"
+        pairs = [(unquote(pair.partition("=")[0]), pair) for pair in query.split("&") if pair]
+        added = {_spelled(name, dict(pairs)): value for name, value in self.options.items()}
+        parts = [pair for name, pair in pairs if name not in added]
+        parts += [f"{quote(name)}={quote(value, safe='/:')}" for name, value in added.items()]
+        return f"{base}?{'&'.join(parts)}"
 
     def key_files(self) -> tuple[str, ...]:
         """Return the files of the encryption keys, the current one first."""
@@ -110,7 +151,7 @@ class LoggingSection(msgspec.Struct, frozen=True, kw_only=True):
     level: Literal["debug", "info", "warning", "error"] = "info"
 
 
-class _Overrides(msgspec.Struct, frozen=True, omit_defaults=True):
+class _Overrides(_Masked, frozen=True, omit_defaults=True):
     """A section whose defaults belong to another class."""
 
     def settings(self) -> dict[str, Any]:
@@ -133,7 +174,7 @@ class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
     rate: _Positive | None = None
 
 
-class BackupSection(msgspec.Struct, frozen=True, kw_only=True):
+class BackupSection(_Masked, frozen=True, kw_only=True):
     """The `[backup]` section: the continuous backup of every group. Without `url`, there is none.
 
     `retention` and `interval` are in seconds, and `hold` is in bytes. `with_backup` documents them.
@@ -293,7 +334,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 value = setting.validated()
                 section, _, group = setting.section.partition(".")
                 table = sections[section].setdefault(group, {}) if group else sections[section]
-                table[setting.name] = value
+                table[_spelled(setting.name, table)] = value
         for name, table in sections["groups"].items():
             if "key_file" not in table:
                 raise ConfigError(_NO_KEY.format(name))
@@ -350,6 +391,13 @@ class _Setting(NamedTuple):
 
     def validated(self) -> Any:
         """Return the value converted to the setting's type, or raise `ConfigError`."""
+        if self.section == _OPTIONS:
+            return self._option_text()
+        if f"{self.section}.{self.name}" == _OPTIONS:
+            raise ConfigError(
+                f"{self.source}: set each option by itself, in the table [{_OPTIONS}] or as "
+                "MOSAIK_STORAGE__OPTIONS__NAME"
+            )
         table = self.section.partition(".")[0]
         if table == "groups" and not _GROUP_SECTION.fullmatch(self.section):
             raise ConfigError(
@@ -384,6 +432,25 @@ class _Setting(NamedTuple):
             raise ConfigError(
                 f"{self.source}: [{self.section}] {self.name}: {error}{hint}"
             ) from error
+
+    def _option_text(self) -> str:
+        """Return a store's option as it would stand in a URL."""
+        value: object = self.value
+        items = cast("list[object]", value) if isinstance(value, list) else [value]
+        where = f"{self.source}: [{_OPTIONS}] {self.name}"
+        if self.value == "":
+            raise ConfigError(f"{where} is empty; set a value or remove the setting")
+        if not all(isinstance(each, str | int | float | Path) for each in items):
+            raise ConfigError(
+                f"{where} must be a string, a number, a boolean or a list of these; put a name with "
+                "dots in quotes"
+            )
+        return ",".join(str(it).lower() if isinstance(it, bool) else str(it) for it in items)
+
+
+def _spelled(name: str, known: Iterable[str]) -> str:
+    """Return the known name that differs only in case, which a variable may have lost, or else ``name``."""
+    return next((each for each in known if each.lower() == name.lower()), name)
 
 
 def names_credential(path: str | os.PathLike[str]) -> bool | None:
@@ -437,7 +504,7 @@ def _keep_credentials(
         variables = [each for each in variables if each not in unwanted]
     # A node's file often names the key for development, which its image replaces.
     is_for_node = any(
-        each.section in ("storage", "consensus") or each.name in ("listen", "data_dir")
+        each.section in ("storage", _OPTIONS, "consensus") or each.name in ("listen", "data_dir")
         for each in in_file
     )
     for variable in filter(_is_key_file, variables):
@@ -493,6 +560,8 @@ def _from_table(path: Path, section: str, values: dict[str, Any]) -> Iterator[_S
             if not value:
                 raise ConfigError(_NO_KEY.format(name))
             yield from _from_table(path, f"groups.{name}", cast("dict[str, Any]", value))
+        elif f"{section}.{name}" == _OPTIONS and isinstance(value, dict):
+            yield from _from_table(path, _OPTIONS, cast("dict[str, Any]", value))
         else:
             is_path = (section.partition(".")[0], name) in _PATHS
             if (is_path or name == "url") and _has_control_character(value):
@@ -525,7 +594,10 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[_Setting]:
             )
         if variable.startswith(_PREFIX) and _SEPARATOR in variable:
             section, _, name = variable.removeprefix(_PREFIX).lower().rpartition(_SEPARATOR)
-            yield _Setting(section.replace(_SEPARATOR, ".", 1), name, value, variable, text=True)
+            section = section.replace(_SEPARATOR, ".", 1)
+            if section == _OPTIONS and not variable.isupper():  # such as authSource
+                name = variable.rpartition(_SEPARATOR)[2]
+            yield _Setting(section, name, value, variable, text=True)
 
 
 def _from_arguments(arguments: Mapping[str, Any]) -> Iterator[_Setting]:

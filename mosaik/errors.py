@@ -171,7 +171,7 @@ class StorageError(MosaikError):
     """A storage operation failed.
 
     Attributes:
-        url: The store's URL with any password hidden, or empty if it is unknown.
+        url: The store's URL with its secrets masked, or empty if it is unknown.
         is_transient: The cause is known to pass by itself, so even a starting group waits for that.
     """
 

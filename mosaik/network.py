@@ -215,8 +215,8 @@ class Network:
 
     @property
     def storage_url(self) -> str | None:
-        """The configured storage URL, used by groups that do not call `with_log_storage`."""
-        return self.config.storage.url
+        """The configured storage URL with its options and secrets, for groups without `with_log_storage`."""
+        return self.config.storage.full_url()
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -9,9 +9,10 @@ from mosaik.admin.inspect import StoreReport, inspect_store
 from mosaik.admin.node_store import node_store_url
 from mosaik.errors import StorageLocked, StorageMismatch, StorageUnavailable
 from mosaik.primitives.old_release import LEFT_UNCHANGED
-from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
+from mosaik.storage.location import same_location
 from mosaik.storage.offline import require_file_owner
-from mosaik.storage.registry import deleting_storage
+from mosaik.storage.registry import deleting_storage, locate_storage
 
 
 class DeletePlan(NamedTuple):
@@ -39,10 +40,9 @@ def delete_store(
     # No node of this release runs on a directory of an earlier format.
     with suppress(StorageMismatch):
         entries = Manifest(data_dir.absolute()).entries() if data_dir is not None else []
+    location = locate_storage(url, data_dir=data_dir)
     with deleting_storage(url, data_dir=data_dir) as deletion:
-        is_current = any(
-            same_location(each.url, deletion.url) for each in entries if not each.reset
-        )
+        is_current = any(same_location(each.url, location) for each in entries if not each.reset)
         plan = DeletePlan(deletion.url, report, deletion.files, is_current)
         confirm(plan)
         deletion.run()

@@ -6,7 +6,8 @@ import msgspec
 
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.storage.data_dir.manifest import Manifest, same_location
+from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.location import is_secret, same_location
 from mosaik.storage.registry import normal_url
 from mosaik.storage.server_url import SERVERS
 from mosaik.storage.url import StorageURL
@@ -52,8 +53,32 @@ def is_store_of_node(url: str, data_dir: Path, configured: str | None) -> bool:
             return True
     known = [entry.url for entry in Manifest(data_dir.absolute()).entries()]
     if configured:
-        known.append(normal_url(configured).text())
-    return any(same_location(parsed.text(), each) for each in known)
+        known.append(normal_url(configured).text(password=True))
+    return any(same_location(each, parsed.text(password=True)) for each in known)
+
+
+def with_credentials(url: str, configured: str | None) -> str:
+    """Give a URL that names the configured store the credentials that it lacks, as one in a remedy does.
+
+    The other stores in the database of a built-in server backend get them too.
+    """
+    try:
+        given, own = normal_url(url), normal_url(configured or url)
+    except ConfigError:  # such as the name of a backup file
+        return url
+    if given.scheme in SERVERS.values() and "store" in given.query:
+        own = msgspec.structs.replace(own, query={**own.query, "store": given.query["store"]})
+    is_same = same_location(own.text(password=True), given.text(password=True))
+    if not is_same or given.user not in ("", own.user):
+        return url
+    secrets = {name: value for name, value in own.query.items() if is_secret(name)}
+    full = msgspec.structs.replace(
+        given,
+        user=own.user,
+        password=given.password or own.password,
+        query={**secrets, **given.query},
+    )
+    return url if full == given else full.text(password=True)
 
 
 def _recorded_name(backend: str, url: StorageURL, data_dir: Path) -> str:

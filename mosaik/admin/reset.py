@@ -20,11 +20,12 @@ from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import Keys
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
 from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.framework.maintenance import reset_log
+from mosaik.storage.location import same_location, shown_location
 from mosaik.storage.offline import open_offline
-from mosaik.storage.registry import probe_storage
+from mosaik.storage.registry import locate_storage, probe_storage
 from mosaik.storage.server_url import SERVERS
 from mosaik.storage.url import StorageURL, is_memory_url
 
@@ -32,11 +33,12 @@ from mosaik.storage.url import StorageURL, is_memory_url
 class ResetPlan(NamedTuple):
     """The logs that a reset will empty, and the manifest entries that it will mark as reset.
 
-    If the store is gone, ``url`` and ``files`` are None and ``redacted_url`` is empty.
+    If the store is gone, ``url`` and ``files`` are None and ``redacted_url`` and ``location`` are empty.
     """
 
     url: str | None
     redacted_url: str
+    location: str
     data_dir: Path | None
     logs: list[StoredLogReport]
     manifest: Manifest | None
@@ -72,12 +74,13 @@ def plan_reset(
     entries = manifest.entries() if manifest is not None else []
     files = partial(SnapshotFiles, url, data_dir, snapshots) if url is not None else None
     report = StoreReport(url=StorageURL.redact(url) if url else "")
+    location = locate_storage(url, data_dir=data_dir) if url else ""
     if url is not None and not (manifest and entries and _is_missing(url, manifest.data_dir)):
         report, data_dir = _inspect(url, data_dir)
-    logs, entries = _select(report, entries, group)
+    logs, entries = _select(report, location, entries, group)
     if url is None and not entries:
         raise ConfigError(f"{data_dir} records no log; check the path, or pass a store's URL")
-    return ResetPlan(url, report.url, data_dir, logs, manifest, entries, files)
+    return ResetPlan(url, report.url, location, data_dir, logs, manifest, entries, files)
 
 
 def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
@@ -105,8 +108,9 @@ def apply_reset(plan: ResetPlan) -> Iterator[tuple[str, str | None]]:
 def _discard_snapshots(plan: ResetPlan, log: StoredLogReport, files: SnapshotFiles) -> None:
     delete_pages(files.data_dir, bytes.fromhex(log.group))
     for entry in Manifest(files.data_dir).entries() if files.data_dir is not None else ():
-        if entry.group == log.group and not same_location(entry.url, plan.redacted_url):
-            warn(f"the snapshots of group {log.group[:10]} were kept for the log in {entry.url}")
+        if entry.group == log.group and not same_location(entry.url, plan.location):
+            url = shown_location(entry.url)
+            warn(f"the snapshots of group {log.group[:10]} were kept for the log in {url}")
             return
     group, peer, key = map(bytes.fromhex, (log.group, log.peer, log.key))
     files.discard(LogIdentity(group=group, peer=peer, key=key, components=log.components))
@@ -137,13 +141,13 @@ def _inspect(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]
 
 
 def _select(
-    report: StoreReport, entries: list[ManifestEntry], prefix: str | None
+    report: StoreReport, location: str, entries: list[ManifestEntry], prefix: str | None
 ) -> tuple[list[StoredLogReport], list[ManifestEntry]]:
     """Return the logs to empty and the manifest entries to mark as reset."""
     logs = {bytes.fromhex(log.group): log for log in report.logs}
     if prefix is None:
         # Resetting a store that the node has moved away from must not affect the store in use.
-        for_store = [entry for entry in entries if same_location(entry.url, report.url)]
+        for_store = [entry for entry in entries if same_location(entry.url, location)]
         return [*logs.values()], for_store if logs or for_store else entries
     [group] = select_groups([*{*logs, *(bytes.fromhex(entry.group) for entry in entries)}], prefix)
     for_group = [entry for entry in entries if entry.group == group.hex()]

@@ -27,7 +27,7 @@ def find_config(path: str | None) -> str | None:
 def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
     """Load the configuration from a file, the environment and command-line arguments."""
     config = Config.load(find_config(path), arguments=arguments)
-    allow_local_stores([config.storage.url or ""])
+    allow_local_stores([(config.storage.url and config.storage.full_url()) or ""])
     return config
 
 

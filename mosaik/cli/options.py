@@ -98,8 +98,21 @@ def encryption_option(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def configured_store_url() -> str | None:
-    """Return ``[storage] url``, for a command that has `data_dir_option`."""
-    return load_config(_config_file(), {}).storage.url
+    """Return ``[storage] url`` with its options, for a command that has `data_dir_option`."""
+    return load_config(_config_file(), {}).storage.full_url()
+
+
+def store_or_configured(url: str | None) -> str:
+    """Return the store for a command that only reads it."""
+    if url is None and (url := configured_store_url()) is None:
+        raise click.UsageError(
+            "name a store, or set [storage] url in ./mosaik.toml or the --config file"
+        )
+    return url
+
+
+def _store(_context: click.Context, _argument: click.Parameter, url: str | None) -> str:
+    return store_or_configured(url)
 
 
 def data_dir_option(command: Callable[..., None]) -> Callable[..., None]:
@@ -114,14 +127,16 @@ def data_dir_option(command: Callable[..., None]) -> Callable[..., None]:
     )
     @wraps(command)
     def run(data_dir: Path | None, **options: Any) -> None:
-        from mosaik.admin.node_store import is_store_of_node  # Slow to import.
+        from mosaik.admin.node_store import is_store_of_node, with_credentials  # Slow to import.
 
         config = load_config(_config_file(), {})
+        own = config.storage.url and config.storage.full_url()
+        names = [name for name in ("url", "source", "target") if options.get(name)]
+        options |= {name: with_credentials(options[name], own) for name in names}
         if data_dir is None and config.network.data_dir is not None:
             configured = Path(config.network.data_dir)
-            urls = [options[name] for name in ("url", "source", "target") if options.get(name)]
             # Work on another node's store must not change this node's manifest and watermarks.
-            if any(is_store_of_node(url, configured, config.storage.url) for url in urls):
+            if any(is_store_of_node(options[name], configured, own) for name in names):
                 data_dir = configured
         command(data_dir=data_dir, **options)
 
@@ -172,4 +187,6 @@ snapshot_search_option: Final = click.option(
     callback=_urls_or_configured,
     help="A snapshot store to search besides the stores' data directories; repeatable.",
 )
+#: Only for commands that do not change the store.
+store_argument: Final = click.argument("url", required=False, callback=_store)
 yes_option: Final = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")

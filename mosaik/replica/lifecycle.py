@@ -105,6 +105,7 @@ from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.replica.witness import WitnessPublisher
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage import GroupLog
+from mosaik.storage.location import shown_location
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient
 from mosaik.storage.url import StorageURL
@@ -739,7 +740,7 @@ class RunningGroup:
         if not self._log_deleted:
             raise StorageUnavailable(
                 "this replica was removed from the group, but its log could not be "
-                f"deleted; run `mosaik log reset {self.storage}`"
+                f"deleted; run `mosaik log reset {shown_location(repr(self.storage))}`"
             ) from self.cause
 
     async def caught_up(self) -> None:
@@ -790,7 +791,7 @@ def _advise_reset(url: str, policy: SnapshotPolicy, data_dir: Path | None, group
         # The working directory also holds the application.
         if store.resolve().is_relative_to(directory) and not Path.cwd().is_relative_to(directory):
             return f"If this node's data is only for development, delete the directory {directory}"
-    words = ["mosaik", "log", "reset", url, "--group", group]
+    words = ["mosaik", "log", "reset", shown_location(url), "--group", group]
     if data_dir is not None:
         words += ["--data-dir", str(data_dir.resolve())]
     if snapshots_url is not None:

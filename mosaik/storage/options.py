@@ -14,9 +14,10 @@ from typing import Any, Final, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
+from mosaik._util.urls import mask_option
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
-from mosaik.storage.url import Seconds, Size, StorageURL, mask_option
+from mosaik.storage.url import Seconds, Size, StorageURL
 
 O = TypeVar("O", bound=msgspec.Struct)  # noqa: E741  # options
 

@@ -34,6 +34,7 @@ from mosaik.storage.engine import Probe
 from mosaik.storage.extras import driver_remedy
 from mosaik.storage.framework.deletion import Deletion
 from mosaik.storage.framework.pool import Store
+from mosaik.storage.location import location_of, require_unmasked
 from mosaik.storage.options import read_options
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import AsyncStorage, Storage
@@ -117,6 +118,18 @@ def probe_storage(
     return plugin.probe(url, options, data_dir=_absolute(data_dir), peer=bytes(peer))
 
 
+def locate_storage(where: str | StorageURL, *, data_dir: Path | None) -> str:
+    """Return the location that the manifest records for a store. Blocks, but contacts no server.
+
+    The URL of a built-in server backend must name the store.
+    """
+    plugin, url, _ = _resolve_backend(where)
+    if plugin.remote or url.host:
+        return location_of(url)
+    probe = probe_storage(url, peer=bytes(DIGEST_SIZE), data_dir=data_dir)
+    return probe.url if probe is not None else location_of(url)
+
+
 def examine_storage(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> None:
@@ -188,6 +201,7 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
     and the options of that store.
     """
     url = normal_url(where)
+    require_unmasked(url)
     scheme, plus, wrapped = url.scheme.partition("+")
     plugin = load_plugin(scheme)
     if not plugin.wraps:

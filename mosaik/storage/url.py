@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 import msgspec
 
 from mosaik._system.paths import from_url_path, starts_with_drive, to_url_path
+from mosaik._util.urls import mask_url
 from mosaik.errors import ConfigError
 
 _SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*")
@@ -35,7 +36,6 @@ _SECOND_UNITS: Final[Mapping[str, float]] = {"ms": 0.001, "s": 1.0, "min": 60.0}
 #: One address in a list of hosts.
 HOST_AND_PORT: Final = re.compile(r"(\[[^\[\]]+\]|[^:\[\]]*)(?::([0-9]{1,5}))?")
 _HOST_LIST: Final = re.compile(r"([^/?#]*@)?([^/?#@,]*,[^/?#@]*)([/?].*)?")
-_PASSWORD_OPTION: Final = re.compile(r"passw|pwd|secret", re.IGNORECASE)
 #: The maximum length of a URL, in characters.
 _MAX_LENGTH: Final = 8192
 
@@ -73,7 +73,7 @@ class Seconds(float):
 
 
 class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
-    """A parsed storage URL. ``str`` and ``repr`` hide its password.
+    """A parsed storage URL. ``str`` and ``repr`` mask it; see `text`.
 
     Attributes:
         scheme: The backend's name.
@@ -96,7 +96,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def redact(cls, text: str) -> str:
-        """Return a name or URL with its password hidden. For a malformed one, give only its length."""
+        """Return a name or URL masked, as by `text`. For a malformed one, give only its length."""
         try:
             return cls.parse(text).text()
         except ConfigError:
@@ -121,7 +121,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         name, colon, rest = text.partition("://")
         if not colon or not _SCHEME.fullmatch(name):
             # Do not quote text that may contain a password.
-            quoted = f"a text of {len(text)} characters" if {":", "@"} & {*text} else repr(text)
+            quoted = f"a text of {len(text)} characters" if {*":@="} & {*text} else repr(text)
             raise ConfigError(
                 f"{quoted} is neither a backend's name (such as lmdb) nor a URL of the form "
                 f"scheme:///absolute/path?option=value; a scheme has small letters, digits and +.- only. "
@@ -199,10 +199,10 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         """Return the URL as text.
 
         Args:
-            password: Include passwords. By default they are hidden, also in options that are URLs
-                themselves.
+            password: Return the full URL, which opens the store. By default it is masked: ``***`` stands
+                for the user information, and for each option's value that is not known to be harmless.
         """
-        secret = quote(self.password, safe="") if password else "***"
+        secret = quote(self.password, safe="")
         credentials = quote(self.user, safe="") + (f":{secret}" if self.password else "")
         host = f"[{self.host}]" if ":" in self.host and "," not in self.host else self.host
         where = (
@@ -213,24 +213,17 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         if not (where or self.path or self.query):
             return self.scheme
         options = "&".join(
-            f"{quote(key, safe='')}={quote(value if password else mask_option(key, value), safe='/:*')}"
-            for key, value in self.query.items()
+            f"{quote(key, safe='')}={quote(value, safe='/:*')}" for key, value in self.query.items()
         )
         path = quote(self.path, safe="/:" if starts_with_drive(self.path[1:]) else "/")
-        return f"{self.scheme}://{where}{path}" + (f"?{options}" if options else "")
+        full = f"{self.scheme}://{where}{path}" + (f"?{options}" if options else "")
+        return full if password else mask_url(full)
 
     def __str__(self) -> str:
         return self.text()
 
     def __repr__(self) -> str:
         return f"StorageURL({self.text()!r})"
-
-
-def mask_option(name: str, option: str) -> str:
-    """Return an option's value with any password hidden."""
-    if _PASSWORD_OPTION.search(name):
-        return "***"
-    return StorageURL.redact(option) if "@" in option or "://" in option else option
 
 
 def _malformed(scheme: str, text: str) -> ConfigError:

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
+from mosaik._util.urls import mask_url
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.config import Config
 from mosaik.encoding.codec import Codec
@@ -73,7 +74,7 @@ def read_log(
             logs = store.logs()
             if len(logs) != 1:
                 raise ConfigError(
-                    f"expected one log in the store {storage} in {data_dir}, found {len(logs)}"
+                    f"expected one log in the store {mask_url(storage)} in {data_dir}, found {len(logs)}"
                 )
             decode = Codec[Any](command_type).decode if command_type is not None else None
             log = store.log(logs[0], decode)

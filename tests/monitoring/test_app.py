@@ -276,7 +276,7 @@ async def test_status_shows_an_open_database_store_without_its_password(tmp_path
         ):
             await group.when().online()
             responses = [(await http.get(path)).text for path in REPORTS]
-    assert [body for body in responses if f"{url.user}:***@" in body]
+    assert [body for body in responses if "://***@" in body]
     assert not [body for body in responses if f":{url.password}@" in body]
 
 

@@ -66,4 +66,4 @@ def test_unusable_url_is_refused_without_its_passwords(url: str, message: str) -
 
 def test_kit_hides_password_in_option() -> None:
     backend = BackendUnderTest("postgres://u:a@h/d?sslpassword=b&store={name}")
-    assert backend.redacted_template == "postgres://u:***@h/d?sslpassword=***&store={name}"
+    assert backend.redacted_template == "postgres://***@h/d?sslpassword=***&store={name}"

@@ -57,7 +57,7 @@ def test_file_path_is_decoded_or_none_for_bare_name(text: str, path: str | None)
     ],
 )
 def test_url_text_round_trips(text: str) -> None:
-    assert StorageURL.parse(text).text() == text
+    assert StorageURL.parse(text).text(password=True) == text
 
 
 @pytest.mark.parametrize(

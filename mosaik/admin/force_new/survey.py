@@ -46,7 +46,7 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     """A plan's record of one surviving store. Fields that could not be read keep their defaults.
 
     Attributes:
-        url: The URL at which the store was read, without its password.
+        url: The URL at which the store was read, masked.
         last_term: The term of the last intact entry.
         last_index: The index of the last intact entry.
         checksum: The checksum of the last intact entry, in hex.

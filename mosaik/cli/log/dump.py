@@ -21,6 +21,7 @@ from mosaik.cli.options import (
     group_option,
     json_option,
     snapshots_option,
+    store_argument,
 )
 from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
@@ -53,7 +54,7 @@ _results: Final = ResultCodec([])
 
 
 @click.command()
-@click.argument("url")
+@store_argument
 @data_dir_option
 @snapshots_option
 @group_option
@@ -73,6 +74,8 @@ def dump(
     as_json: bool,
 ) -> None:
     """Print the entries in the store or the backup file at URL.
+
+    URL defaults to the configured store.
 
     Payloads are decoded from MessagePack where possible, and otherwise shown in hex. Long ones are
     shortened, except with --json, where each line is a JSON object. The command of a Machine is shown

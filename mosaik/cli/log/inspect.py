@@ -6,7 +6,13 @@ import click
 
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
 from mosaik.admin.verify import StoreFindings, verify_store
-from mosaik.cli.options import data_dir_option, encryption_option, json_option, snapshots_option
+from mosaik.cli.options import (
+    data_dir_option,
+    encryption_option,
+    json_option,
+    snapshots_option,
+    store_argument,
+)
 from mosaik.cli.output import (
     QUARANTINED,
     format_components,
@@ -22,12 +28,14 @@ _Fields = list[tuple[str, object]]
 
 
 @click.command()
-@click.argument("url")
+@store_argument
 @data_dir_option
 @encryption_option
 @json_option
 def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
     """Summarize the logs in the store at URL.
+
+    URL defaults to the configured store.
 
     Reads only the metadata and the end of each log; `mosaik log verify` reads every entry. Changes no
     entry, term or vote, but the storage engine may run its crash recovery.
@@ -99,13 +107,15 @@ def _entry_range(log: StoredLogReport) -> str:
 
 
 @click.command()
-@click.argument("url")
+@store_argument
 @data_dir_option
 @snapshots_option
 @encryption_option
 @json_option
 def verify(url: str, data_dir: Path | None, snapshots: str | None, as_json: bool) -> None:
     """Check every entry and the snapshot of every log in the store at URL.
+
+    URL defaults to the configured store.
 
     Changes no entry, term or vote, but the storage engine may run its crash recovery.
 

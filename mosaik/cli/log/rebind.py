@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from mosaik.admin.node_store import with_credentials
 from mosaik.admin.rebind import RebindResult, rebind_store
 from mosaik.cli.config import load_config, load_group, load_key
 from mosaik.cli.options import (
@@ -63,7 +64,8 @@ def rebind(
     whole = load_config(config_file, arguments)
     config, group = select_group(whole, group)
     allow_group_access = config.network.allow_group_access
-    url = url or config.storage.url
+    configured = config.storage.full_url()
+    url = with_credentials(url, configured) if url else configured
     if config.network.data_dir is None or url is None:
         raise ConfigError(
             "rebind needs a data directory (--data-dir or [network] data_dir) and a store (URL or "

@@ -16,6 +16,7 @@ from mosaik.cli.options import (
     yes_option,
 )
 from mosaik.cli.output import confirm, print_json
+from mosaik.storage.location import shown_location
 
 
 @click.command()
@@ -60,7 +61,7 @@ def _consequences(plan: ResetPlan) -> Iterator[str]:
     for log in plan.logs:
         yield f"  group {log.group[:10]}: {describe_log(log)}"
     for entry in plan.missing:
-        yield f"  group {entry.group[:10]}: the record of the log that was in {entry.url}"
+        yield f"  group {entry.group[:10]}: the record of the log that was in {shown_location(entry.url)}"
     yield "Entries that no other member holds will be lost permanently."
 
 

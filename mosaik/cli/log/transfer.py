@@ -27,6 +27,7 @@ from mosaik.cli.options import (
     history_option,
     json_option,
     snapshots_option,
+    store_or_configured,
     yes_option,
 )
 from mosaik.cli.output import (
@@ -43,6 +44,7 @@ from mosaik.cli.points import point_lines, points_as_json
 from mosaik.encoding.digest import short
 from mosaik.storage.backup.point import Moment, format_time, parse_point
 from mosaik.storage.offline import require_file_owner
+from mosaik.storage.registry import list_backends
 from mosaik.transport.identity import KEY_NAME
 
 
@@ -105,9 +107,24 @@ def copy(
     )
 
 
+def _source_defaults_to_configured(command: Callable[..., None]) -> Callable[..., None]:
+    """Take a single argument for the file, unless it names a store."""
+
+    @wraps(command)
+    def run(url: tuple[str, ...], file: str, **options: Any) -> None:
+        if len(url) > 1:
+            raise click.UsageError("name at most one store, and then the file")
+        if not url and ("://" in file or any(file == each.scheme for each in list_backends())):
+            raise click.UsageError("name the file after the store")
+        command(url=store_or_configured(url[0] if url else None), file=file, **options)
+
+    return run
+
+
 @click.command()
-@click.argument("url")
+@click.argument("url", metavar="[URL]", nargs=-1)
 @click.argument("file", type=click.Path())
+@_source_defaults_to_configured
 @data_dir_option
 @snapshots_option
 @click.option(
@@ -126,6 +143,8 @@ def backup(
     as_json: bool,
 ) -> None:
     """Back up all logs in the store at URL, with their snapshots, to FILE.
+
+    URL defaults to the configured store.
 
     FILE must not exist. If it is a directory, a file named after the node and the time is created in it.
     The backup is encrypted only if there is an encryption key. For a running node, use

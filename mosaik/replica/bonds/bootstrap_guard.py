@@ -46,7 +46,7 @@ from mosaik.replica.bonds.mesh import Mesh
 from mosaik.replica.identity.config import SETTINGS, GroupConfig, Observer
 from mosaik.replica.node import HostNode
 from mosaik.storage import LogIdentity
-from mosaik.storage.data_dir.manifest import without_secrets
+from mosaik.storage.location import shown_location
 
 log = logging.getLogger("mosaik.groups")
 
@@ -95,7 +95,7 @@ class BootstrapGuard:
 
     def attach(self, url: str, logs_with_commands: Mapping[bytes, LogIdentity]) -> None:
         """Follow the logs of the store that was just opened."""
-        self._url, self._logs = without_secrets(url), logs_with_commands
+        self._url, self._logs = shown_location(url), logs_with_commands
 
     def unserved_logs(self) -> list[LogIdentity]:
         """Return the store's logs that hold commands and whose groups do not run on this node."""

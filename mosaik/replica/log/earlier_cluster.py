@@ -19,7 +19,7 @@ from mosaik.errors import MosaikError, UnexpectedStore
 from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.open import OpenedLog
-from mosaik.storage.data_dir.manifest import without_secrets
+from mosaik.storage.location import shown_location
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
@@ -46,8 +46,8 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
     logs = await opened.call(partial(opened.store.sibling_logs, config.family))
     if not logs:
         return None
-    stores = [f"{without_secrets(each.url)} (up to index {each.last_index})" for each in logs]
-    url = without_secrets(logs[0].url)
+    stores = [f"{shown_location(each.url)} (up to index {each.last_index})" for each in logs]
+    url = shown_location(logs[0].url)
     problem = (
         "not bootstrapping a second cluster, because the database already holds this group's log in "
         f"{format_some(stores)}"

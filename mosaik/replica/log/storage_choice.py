@@ -49,7 +49,7 @@ class StorageChoice:
         _require_instance(storage)
         require_storage(storage)
         if is_native(storage):
-            storage = storage.url.text() if storage.durable else MEMORY
+            storage = storage.url.text(password=True) if storage.durable else MEMORY
         return cls(storage, allow_volatile=allow_volatile)
 
     def resolve(self, node: HostNode) -> StorageChoice:

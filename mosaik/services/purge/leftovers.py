@@ -28,9 +28,10 @@ from mosaik._util.loops import run_io
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.replica.log.open import OpenedLog
-from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
 from mosaik.storage.framework.erase import erase_free_space
 from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.location import same_location
 from mosaik.storage.snapshots.contract import is_valid_name
 from mosaik.storage.snapshots.encrypted import ENCRYPTED_PREFIX
 from mosaik.storage.snapshots.file import PARTIAL
@@ -108,7 +109,7 @@ def _not_of_store(store: EngineStore, files: Iterable[Path]) -> list[Path]:
 
 def _erase_unless_stale(store: EngineStore, group: bytes, manifest: list[ManifestEntry]) -> bool:
     """Rewrite the store of other groups. Return False if it has a log that the node does not keep there."""
-    current = {it.group for it in manifest if same_location(it.url, store.url)} - {group.hex()}
+    current = {it.group for it in manifest if same_location(it.url, store.location)} - {group.hex()}
     if any(each.group.hex() not in current for each in store.logs()):
         return False
     erase_free_space(store)

@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from traceback import extract_tb
 from typing import Any, Final, TypeVar
 
+from mosaik._util.urls import mask_urls_in
 from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.storage.adapter import runners
 from mosaik.storage.protocol import AnyStorage, Batch, is_async
@@ -98,7 +99,7 @@ class StoreThread:
         if isinstance(error, MosaikError):
             raise error
         message = f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
-        raise StoreMethodError(message) from error
+        raise StoreMethodError(mask_urls_in(message)) from error
 
 
 def _finished(value: object) -> object:

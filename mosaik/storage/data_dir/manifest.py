@@ -6,8 +6,6 @@ are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores w
 """
 
 import errno
-import os
-import re
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from hashlib import blake2s
@@ -19,11 +17,10 @@ import msgspec
 
 from mosaik._system.forks import ForkSafeLock
 from mosaik._system.fs import make_directory
-from mosaik._system.paths import from_url_path, to_url_path
 from mosaik._system.sharing import when_unused
 from mosaik._system.syncs import rename_synced, sync_directory, write_synced
 from mosaik._system.users import copy_owner, is_root
-from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
+from mosaik.errors import StorageFull, StorageUnavailable, UnexpectedStore
 from mosaik.primitives.old_release import old_data_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.url import StorageURL
@@ -33,11 +30,6 @@ FORMAT: Final = 2
 _DIRECTORY: Final = "manifest"
 #: In bytes. An entry is a URL of at most 8,192 characters and a few ids.
 _MAX_SIZE: Final = 64 * 1024
-_SECRET_OPTION: Final = re.compile(r"pass|pwd|secret|token|key|credential", re.IGNORECASE)
-#: The options that select a store within a database; the others only say how to open it.
-_SELECTING_OPTIONS: Final = ("schema", "store", "class")
-#: The servers for which that is known. Any option of another server may select a store.
-_KNOWN_SERVERS: Final = ("postgresql", "mariadb")
 #: Stands for the data directory in a stored URL, so that the URL stays right when the directory is moved.
 _DATA_DIR: Final = "://{data_dir}/"
 
@@ -50,7 +42,7 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     Attributes:
         key: The group key's lineage, in hex.
         machine: The state machine's signature.
-        url: The URL at which the store was last opened, without secrets.
+        url: Where the store was last opened; see `mosaik.storage.location`.
         progress: A lower bound on the log's incarnation, its term, and its last index in that term.
         reset: The log was reset or the node left the group, so any store is accepted at the next
             join.
@@ -225,32 +217,3 @@ def _translate_errors(path: Path, verb: str) -> Generator[None]:
             f"the manifest {path} cannot be {verb}: {error.strerror}; the node needs a writable data "
             "directory with free space"
         ) from error
-
-
-def without_secrets(url: str) -> str:
-    """Return a store's URL without its password and without options that may hold a secret."""
-    try:
-        parsed = StorageURL.parse(url)
-    except ConfigError:  # An application's store may describe itself in any way.
-        return StorageURL.redact(url) if {"@", "="} & {*url} else url[:1024]
-    query = {name: value for name, value in parsed.query.items() if not _SECRET_OPTION.search(name)}
-    return msgspec.structs.replace(parsed, password="", query=query).text()
-
-
-def same_location(one: str, other: str) -> bool:
-    """Return True if two URLs differ at most in the user and in how the store is opened."""
-    return _location(one) == _location(other)
-
-
-def _location(url: str) -> object:
-    try:
-        parsed = StorageURL.parse(url)
-    except ConfigError:
-        return url
-    path = parsed.path
-    if path and not parsed.host:
-        path = to_url_path(Path(os.path.realpath(from_url_path(path))))
-    scheme = parsed.scheme.rpartition("+")[2]
-    names = parsed.query if parsed.host and scheme not in _KNOWN_SERVERS else _SELECTING_OPTIONS
-    selecting = {name: parsed.query.get(name) for name in names}
-    return scheme, parsed.host, parsed.port, path, selecting

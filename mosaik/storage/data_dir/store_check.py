@@ -29,7 +29,7 @@ from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from shlex import quote
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
 from mosaik._system.forks import ForkSafeLock
@@ -45,18 +45,13 @@ from mosaik.errors import (
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
-from mosaik.storage.data_dir.manifest import (
-    FORMAT,
-    Manifest,
-    ManifestEntry,
-    same_location,
-    without_secrets,
-)
+from mosaik.storage.data_dir.manifest import FORMAT, Manifest, ManifestEntry
 from mosaik.storage.data_dir.unrestored import Unrestored
 from mosaik.storage.engine import Probe
 from mosaik.storage.framework.format.watermark import Watermark
 from mosaik.storage.framework.log import GroupLog, LogHost
 from mosaik.storage.framework.pool import Store
+from mosaik.storage.location import location_of, same_location, shown_location
 from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
 from mosaik.storage.url import StorageURL, is_memory_url
@@ -100,8 +95,13 @@ class StoreCheck:
         self._unrestored: Final = Unrestored(data_dir)
         self._identity: Final = identity
         self._probe: Probe | None = None
-        self._url = ""
+        self._location = ""
         self._recorded: ManifestEntry | None = None
+
+    @property
+    def _url(self) -> str:
+        """The configured store, as messages name it."""
+        return shown_location(self._location)
 
     def open(self, where: str | StorageURL | AnyStorage) -> Store:
         """Open a store, given as a name, a URL or an instance; create it only if no log is expected."""
@@ -110,7 +110,7 @@ class StoreCheck:
         self._manifest.get(self._identity)
         with _lock_of(data_dir, _host(where)):
             self._probe = probe = probe_storage(where, peer=peer, data_dir=data_dir)
-            self._url = without_secrets(probe.url if probe else str(where))
+            self._location = probe.url if probe else location_of(cast("str | StorageURL", where))
             if probe is not None and probe.missing:
                 self._permit_creation(probe)
             with self._naming_the_expected_store():
@@ -119,7 +119,7 @@ class StoreCheck:
     def require_log(self, store: Store) -> None:
         """Refuse a store that lacks the log, unless the log is new or was reset."""
         if self._probe is None:
-            self._url = without_secrets(store.describe().url)
+            self._location = store.shared.location
         entry, durable = self._entry(), _is_durable(store)
         if self._unrestored.groups() and not store.shared.has_log(self._identity.group):
             self._unrestored.refuse(self._identity.group)
@@ -169,14 +169,16 @@ class StoreCheck:
         for other in self._manifest.with_key(self._identity.key):
             if other.machine != found.machine and _is_same_replica(other, found):
                 self._manifest.remove(other)  # The log was rebound to another state machine.
-            elif not (other.reset or any(found.progress) or same_location(other.url, self._url)):
+            elif not (
+                other.reset or any(found.progress) or same_location(other.url, self._location)
+            ):
                 # Not refused: groups with one key and different machines are independent.
                 _logger.warning(
                     "group %s starts with an empty log in %s. This node has a log with the same key and "
                     "another state machine in %s; to continue that log, see `mosaik log rebind`",
                     short(self._identity.group),
                     self._url,
-                    other.url,
+                    shown_location(other.url),
                 )
 
     def refresh(self, log: GroupLog[Any]) -> None:
@@ -202,7 +204,7 @@ class StoreCheck:
         its store.
         """
         probe = probe_storage(where, peer=self._identity.peer, data_dir=self._manifest.data_dir)
-        self._url = without_secrets(probe.url if probe else log.store.describe().url)
+        self._location = probe.url if probe else location_of(where)
         expected, found = None, self._entry_for(log)
         with suppress(UnexpectedStore):  # A corrupt entry is replaced.
             expected = self._manifest.get(self._identity)
@@ -222,11 +224,15 @@ class StoreCheck:
         if (own is not None and not own.reset) or not _has_location(self._url):
             return own
         others = self._manifest.with_key(self._identity.key)
-        here = (each for each in others if not each.reset and same_location(each.url, self._url))
+        here = (
+            each for each in others if not each.reset and same_location(each.url, self._location)
+        )
         return next(here, own)
 
     def _entries_here(self) -> list[ManifestEntry]:
-        return [each for each in self._manifest.entries() if same_location(each.url, self._url)]
+        return [
+            each for each in self._manifest.entries() if same_location(each.url, self._location)
+        ]
 
     def _entry_for(self, log: GroupLog[Any]) -> ManifestEntry:
         hard, tail = log.hard_state, log.last_id
@@ -237,7 +243,7 @@ class StoreCheck:
             group=self._identity.group.hex(),
             key=self._identity.key.hex(),
             machine=self._identity.machine,
-            url=self._url,
+            url=self._location,
             store=hard.store.hex(),
             progress=(hard.incarnation, hard.term, index),
             reset=False,
@@ -307,11 +313,12 @@ class StoreCheck:
         holds another log of the group. A ``foreign`` one belongs to another node, so it must not be
         reset.
         """
+        expected = shown_location(entry.url)
         option = f"--data-dir {quote(str(self._manifest.data_dir))}"
-        if same_location(entry.url, self._url):
+        if same_location(entry.url, self._location):
             keep = "Put that store back, or mount its volume"
         elif copy and not (occupied or foreign) and _is_openable(entry.url, self._url):
-            command = f"mosaik log copy {quote(entry.url)} {quote(self._url)} {option}"
+            command = f"mosaik log copy {quote(expected)} {quote(self._url)} {option}"
             keep = f"Configure the expected store again, or move the log with `{command}`"
         else:
             keep = (
@@ -324,17 +331,17 @@ class StoreCheck:
         elif occupied or foreign:
             reset = f"configure an empty store and {reset}"
         return UnexpectedStore(
-            f"the log of group {entry.group[:10]} is expected in {entry.url} (store id "
+            f"the log of group {entry.group[:10]} is expected in {expected} (store id "
             f"{entry.store[:10]}), but {found}. {keep}. To give that log up and start with an empty "
             f"one, losing what no other member holds, {reset}",
-            expected=entry.url,
+            expected=expected,
             found=found,
             part="peer" if foreign else "store",
         )
 
 
 def _dangling(probe: Probe) -> UnexpectedStore:
-    url = without_secrets(probe.url)
+    url = shown_location(probe.url)
     return UnexpectedStore(
         f"there is no store at {url}: {probe.missing}. Mount the volume. To start with an empty log, "
         "create the link's target (an empty directory, or an empty file for a store in one file) or "

@@ -28,6 +28,7 @@ from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.fs import make_directory
 from mosaik._system.paths import to_url_path
 from mosaik._system.syncs import sync_directory
+from mosaik._util.urls import mask_urls_in
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.storage.engine import INTERRUPTS, Engine, HasEpoch, Layout, Probe, SavesCopy
@@ -42,6 +43,7 @@ from mosaik.storage.framework.maintenance import change_key
 from mosaik.storage.framework.ownership import claim
 from mosaik.storage.framework.rollback import claim_remote_store
 from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.location import location_of
 from mosaik.storage.url import StorageURL
 
 #: The lock files of the stores that were open when this process was forked. Engines keep
@@ -195,9 +197,9 @@ class StoreFiles:
         return StoreLock(self.sidecars.lock)
 
     def probe(self, url: StorageURL) -> Probe:
-        display_url = StorageURL.from_path(self._scheme, self._named, url.query).text()
-        probe = Probe(display_url, watermark=self.sidecars.watermark)
-        with translate_open_errors(display_url):
+        located = StorageURL.from_path(self._scheme, self._named, url.query)
+        probe = Probe(location_of(located), watermark=self.sidecars.watermark)
+        with translate_open_errors(located.text()):
             if not self.path.exists():
                 return probe_missing_path(probe, self._named)
             empty = not (self._engine_files() if self.path.is_dir() else self.path.stat().st_size)
@@ -218,6 +220,7 @@ def open_engine_store(
     *,
     key: str,
     url: str,
+    location: str = "",
     peer: bytes,
     sidecars: SidecarFiles | None = None,
     remote_watermark: Path | None = None,
@@ -229,7 +232,7 @@ def open_engine_store(
 
     ``connect`` is called once the lock is held. A remote store keeps no watermark if
     ``remote_watermark`` is None. ``is_engine_file`` recognizes resolved paths that forked children must
-    not keep open.
+    not keep open. ``location`` is needed if anything in ``url`` is masked.
     """
     mark = sidecars.watermark if sidecars is not None else remote_watermark
     marks = () if mark is None else (mark.resolve(), Path(f"{mark.resolve()}.new"))
@@ -262,6 +265,7 @@ def open_engine_store(
             engine,
             key=key,
             url=url,
+            location=location,
             metadata=metadata,
             watermark=watermark,
             released=held.close,
@@ -318,7 +322,7 @@ def translate_open_errors(url: str) -> Generator[None]:
             raise StorageFull("no space to open the store", url=url) from error
         if isinstance(error, PermissionError) and error.filename is not None:
             raise unavailable(f"{error.filename}: {error.strerror}", url) from error
-        raise unavailable(f"the store cannot be opened: {error}", url) from error
+        raise unavailable(f"the store cannot be opened: {mask_urls_in(str(error))}", url) from error
 
 
 def make_store_directory(path: Path) -> None:

@@ -11,6 +11,7 @@ import msgspec
 
 from mosaik._system.forks import ForkSafeLock, in_forked_child
 from mosaik._system.holders import Held, this_process
+from mosaik._util.urls import mask_option
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageClosed, StorageError, StorageLocked
 from mosaik.primitives.hard_state import WriteBatch
@@ -18,7 +19,6 @@ from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.framework.log import GroupLog
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.options import keywords_of
-from mosaik.storage.url import mask_option
 
 C = TypeVar("C")
 

@@ -109,11 +109,14 @@ class EngineStore:
         sync_failure: SyncFailure | None = None,
         keys: Keys = (),
         guard: FileGuard | None = None,
+        location: str = "",
     ) -> None:
         #: The encryption keys, which also apply to the snapshots and backups of the store's logs.
         self.keys: Final = keys
         self.sync_failure: Final = sync_failure or SyncFailure(engine, None, url)
         self.url: Final = url
+        #: What is compared in place of the masked ``url``; see `mosaik.storage.location`.
+        self.location: Final = location or url
         self.metadata = metadata
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine

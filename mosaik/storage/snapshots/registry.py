@@ -8,6 +8,7 @@ from typing import Final
 from mosaik._util.entry_points import load_entry_point
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageError
+from mosaik.storage.location import require_unmasked
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.file import open_file_store
 from mosaik.storage.snapshots.memory import open_memory_store
@@ -41,6 +42,7 @@ def open_snapshot_store(url: str | None, *, data_dir: Path | None) -> SnapshotSt
         SnapshotUnavailable: The store's package or driver cannot be imported.
     """
     parsed = StorageURL.parse("file" if url is None else url)
+    require_unmasked(parsed)
     factory = _BUILT_IN.get(parsed.scheme) or _load(parsed.scheme)
     return factory(parsed, data_dir=data_dir)
 

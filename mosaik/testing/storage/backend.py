@@ -1,15 +1,15 @@
 """The description of the backend that the conformance kit tests."""
 
-import re
 import tempfile
 from collections.abc import Sequence
 from contextlib import closing
 from hashlib import blake2s
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from mosaik._system.ports import free_ports
 from mosaik._system.processes import Signals
+from mosaik._util.urls import mask_url
 from mosaik.errors import ConfigError
 from mosaik.storage import AsyncStorage, Description, Storage, Store
 from mosaik.storage.adapter.plugin import class_url
@@ -17,8 +17,6 @@ from mosaik.testing.storage.worker.launcher import Launcher, Place
 
 #: The peer id with which the kit opens stores.
 PEER = b"k" * 32
-#: Matches the password in a URL.
-_PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*(?=@)|([?&][\w-]*password=)[^&]*")
 
 
 class BackendUnderTest:
@@ -86,8 +84,8 @@ class BackendUnderTest:
 
     @property
     def redacted_template(self) -> str:
-        """The URL template with any password masked."""
-        return _PASSWORD.sub(r"\1\2***", self.template)
+        """The URL template with its secrets masked."""
+        return mask_url(self.template)
 
     def open(self, directory: Path, *, peer: bytes = PEER, wait_for_lock: bool = False) -> Store:
         """Open the store for a directory, creating it if necessary.

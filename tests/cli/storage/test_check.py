@@ -77,7 +77,7 @@ def test_url_template_refuses_specific_store(url: str) -> None:
 def test_check_never_prints_password(capsys: pytest.CaptureFixture[str]) -> None:
     url = "memory://me:se{cr@et@{name}.example"
     assert main(["storage", "check", url, "--only", "LOG-02"]) == 7
-    assert "memory://me:***@{name}.example" in (out := capsys.readouterr().out)
+    assert "memory://***@{name}.example" in (out := capsys.readouterr().out)
     assert "et@" not in out
     with pytest.raises(ConfigError) as caught:
         url_template("postgresql://me:secret@host/db")

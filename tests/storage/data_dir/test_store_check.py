@@ -24,7 +24,8 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.membership import is_successor, next_store_id
 from mosaik.primitives.peer import SecretKey
 from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
-from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
+from mosaik.storage.location import location_of, same_location
 from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.platforms import needs_posix
@@ -479,7 +480,7 @@ def test_rebind_to_another_machine_moves_the_entry(node: Path, tmp_path: Path) -
     ],
 )
 def test_recorded_url_has_no_password(url: str) -> None:
-    assert "hunter2" not in without_secrets(url)
+    assert "hunter2" not in location_of(url)
 
 
 def test_store_id_successors_stay_ordered_when_counter_wraps() -> None:

@@ -81,7 +81,7 @@ def test_pool_identifies_store_by_real_path(disk_plugin: DiskPlugin, tmp_path: P
 def test_pool_refuses_other_options_and_names_them(disk_plugin: DiskPlugin, tmp_path: Path) -> None:
     with (
         disk_plugin.open(tmp_path),
-        pytest.raises(ConfigError, match="speed=1 there and speed=2 here"),
+        pytest.raises(ConfigError, match=r"speed=\*\*\* there and speed=\*\*\* here"),
     ):
         disk_plugin.open(tmp_path, speed=2)
     disk_plugin.open(tmp_path, speed=2).close()

@@ -157,9 +157,9 @@ def test_conformance_class_reports_missing_claim_as_expected_failure(
     ("template", "redacted"),
     [
         ("sqlite://{dir}/store.db", "sqlite://{dir}/store.db"),
-        ("postgresql://u:p@h/db?store={name}", "postgresql://u:***@h/db?store={name}"),
-        ("postgresql://u:p@:w@h:1/db", "postgresql://u:***@h:1/db"),
-        ("postgresql://u@h:5432/a:b@c", "postgresql://u@h:5432/a:b@c"),
+        ("postgresql://u:p@h/db?store={name}", "postgresql://***@h/db?store={name}"),
+        ("postgresql://u:p@:w@h:1/db", "postgresql://***@h:1/db"),
+        ("postgresql://u@h:5432/a:b@c", "postgresql://***@c"),
     ],
 )
 def test_backend_template_hides_password(template: str, redacted: str) -> None:

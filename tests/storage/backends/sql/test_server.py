@@ -273,7 +273,7 @@ def test_connection_error_names_the_url_without_its_password(subject: ServerUnde
     with pytest.raises(StorageUnavailable) as raised:
         open_storage(wrong, peer=PEER)
     assert "kit-secret" not in str(raised.value)
-    assert f"{where.scheme}://user:***@127.0.0.1:1/nowhere" in str(raised.value)
+    assert f"{where.scheme}://***@127.0.0.1:1/nowhere" in str(raised.value)
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])

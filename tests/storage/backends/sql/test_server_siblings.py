@@ -11,7 +11,6 @@ from mosaik import EncryptionKey, GroupTerminated, Network
 from mosaik.cli import main
 from mosaik.machines import Counter
 from mosaik.replica.bonds import bootstrap_guard
-from mosaik.storage import StorageURL
 from mosaik.storage.framework.format import metadata
 from tests.storage.durability.restarts import OTHER_KEY, add, join, refusal, run_remedy
 
@@ -33,8 +32,7 @@ def url(subject: ServerUnderTest, monkeypatch: pytest.MonkeyPatch) -> Iterator[s
 def test_printed_remedies_discard_or_continue_the_old_log(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if StorageURL.parse(url).password:
-        pytest.skip("printed commands have no password, and this server needs one")
+    monkeypatch.setenv("MOSAIK_STORAGE__URL", url)  # Printed commands have no credentials.
     monkeypatch.chdir(tmp_path)
     add(tmp_path / "first", url)
     run_remedy(refusal(tmp_path / "second", url), "reset")

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.storage import StorageURL
 from tests.storage.durability.restarts import add, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")
@@ -47,10 +46,9 @@ def test_dropped_schema_or_database_is_refused(own: ServerUnderTest, tmp_path: P
 
 
 def test_changed_store_name_is_refused_until_the_printed_copy(
-    own: ServerUnderTest, tmp_path: Path
+    own: ServerUnderTest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if StorageURL.parse(own.base).password:
-        pytest.skip("printed commands have no password, and this server needs one")
+    monkeypatch.setenv("MOSAIK_STORAGE__URL", own.base)  # Printed commands have no credentials.
     add(tmp_path, own.base)
     run_remedy(refusal(tmp_path, f"{own.base}&store=renamed"), "copy")
     assert add(tmp_path, f"{own.base}&store=renamed") == 2
