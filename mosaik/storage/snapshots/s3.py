@@ -143,7 +143,8 @@ class S3SnapshotStore:
         from obstore.store import S3Store
 
         url, options = self._location, self._options
-        config: S3Config = {}
+        # A bucket with Object Lock refuses an upload that has no checksum.
+        config: S3Config = {"checksum_algorithm": "SHA256"}
         if options.endpoint:
             config["endpoint"] = options.endpoint
         if options.region:

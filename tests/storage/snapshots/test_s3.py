@@ -6,8 +6,10 @@ import asyncio
 import random
 import socket
 import traceback
+from base64 import b64encode
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import closing, suppress
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -163,3 +165,18 @@ async def test_multipart_upload_over_a_slow_link_outlasts_the_timeout(endpoint: 
     assert await open_snapshot_store(s3_url(endpoint, "bucket/slow"), data_dir=None).names("") == [
         "a"
     ]
+
+
+@pytest.mark.real_time
+async def test_upload_carries_the_checksum_that_object_lock_demands() -> None:
+    requests: list[bytes] = []
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            requests.append(await reader.readuntil(b"\r\n\r\nstate"))
+            writer.write(b'HTTP/1.0 200 OK\r\nETag: "1"\r\nContent-Length: 0\r\n\r\n')
+
+    async with await asyncio.start_server(answer, "127.0.0.1") as server:
+        url = s3_url(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", "bucket")
+        await open_snapshot_store(url, data_dir=None).put("name", stream(b"state"))
+    assert b"x-amz-checksum-sha256: " + b64encode(sha256(b"state").digest()) in requests[0]
