@@ -326,7 +326,7 @@ groups:
           description: "The node's status has the details; see The backup has a problem in the runbook."
 
       - alert: MosaikBackupFailing
-        expr: mosaik_problems{code=~"backup_failing|backup_keys_differ|backup_shared"} > 0
+        expr: mosaik_problems{code=~"backup_failing|backup_keys_differ|backup_shared|backup_split"} > 0
         for: 10m
         labels:
           severity: warning

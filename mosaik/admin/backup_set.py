@@ -11,6 +11,7 @@ from mosaik.admin.restore import warn_if_unencrypted
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import FAMILY_SIZE
+from mosaik.storage.backup.clock_offset import largest_offset
 from mosaik.storage.backup.format import BackupContents, check_backup
 
 
@@ -42,6 +43,7 @@ def check_backups(paths: Sequence[Path], report: ProgressCallback = ignore_progr
     header = replace(
         parts[0].header,
         made_ms=min(each.header.made_ms for each in parts),
+        clock_offset_ms=largest_offset(each.clock_offset_ms for each in parts),
         hot=all(each.header.hot for each in parts),
         groups=tuple(sorted({group for each in parts for group in each.header.groups})),
     )

@@ -17,6 +17,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Generator, Sequence
 from contextlib import aclosing, contextmanager, nullcontext, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -53,6 +54,7 @@ from mosaik.services.backup.bucket.plan import (
     select_groups,
 )
 from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.storage.backup.clock_offset import largest_offset, measure_offset, require_real_time
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
 from mosaik.storage.backup.point import Point
@@ -157,9 +159,8 @@ async def _are_from_memory(bucket: Bucket, bases: Sequence[BackupObject]) -> boo
     for base in bases:
         head = None
         with suppress(CorruptEntry, SnapshotUnavailable, StorageMismatch):
-            async with aclosing(bucket.read(base)) as contents:
-                head = await anext(contents)
-        if not isinstance(head, BackupHeader) or not is_memory_url(head.url):
+            head = await bucket.read_origin(base)
+        if head is None or not is_memory_url(head.url):
             return False
     return bool(bases)
 
@@ -237,6 +238,8 @@ class _Fetch:
                 return path, summary, newest
 
     async def run(self, objects: list[BackupObject]) -> Fetched:
+        if isinstance(self._selection.point, datetime):
+            await self._require_real_time(self._selection.point, objects)
         path, summary, newest = await self._find_intact_path(objects)
         if self._selection.to_end and path[-1].last < newest.last:
             await self._look_beyond_gap(summary, newest)
@@ -244,6 +247,27 @@ class _Fetch:
         await self._write(target, path, summary)
         await run_in_thread(shutil.rmtree, self._directory / "objects")
         return Fetched(target, newest.end_ms)
+
+    async def _require_real_time(self, point: datetime, objects: Sequence[BackupObject]) -> None:
+        """Refuse a time if an object from the base before it onwards shows a clock offset.
+
+        Later objects count, because an offset shows only once the wrong clock has been corrected.
+        """
+        starts = [it.after for it in objects if it.is_base and not it.start.is_after(point)]
+        start, end = max(starts, default=0), max(each.end for each in objects)
+        waiting = (each for each in objects if each.last >= start)
+        # The runs of mosaik 0.13 state no offset, but an end in the future shows one too.
+        offsets = [max(0, measure_offset(end.time_ms))]
+
+        async def work() -> None:
+            for each in waiting:
+                # The restore itself refuses or bypasses an object that cannot be read.
+                with suppress(CorruptEntry, SnapshotUnavailable, StorageMismatch):
+                    offsets.append(await self._bucket.read_clock_offset(each))
+
+        workers = [work() for _ in range(_PARALLEL_DOWNLOADS)]
+        await run_together(workers, until=asyncio.FIRST_EXCEPTION)
+        require_real_time(point, largest_offset(offsets), min(it.start for it in objects), end)
 
     def _plan(
         self, objects: list[BackupObject], newest: BackupObject, reasons: list[str]
@@ -333,7 +357,12 @@ class _Fetch:
         )
 
     async def _write(self, target: Path, path: Sequence[BackupObject], summary: "_Summary") -> None:
-        header = replace(summary.head, made_ms=path[-1].end_ms, url=self._bucket.url)
+        header = replace(
+            summary.head,
+            made_ms=path[-1].end_ms,
+            url=self._bucket.url,
+            clock_offset_ms=summary.clock_offset_ms,
+        )
 
         async def encode(advance: ProgressCallback) -> AsyncGenerator[bytes, None]:
             encoder = BackupEncoder()
@@ -362,9 +391,12 @@ class _Summary:
 
     def __init__(self) -> None:
         self._metadata: SnapshotMetadata | None = None
+        self.clock_offset_ms = 0
         self._term_starts: list[tuple[int, int]] = []
 
     def add(self, content: Content) -> None:
+        if isinstance(content, BackupHeader | RunHeader):
+            self.clock_offset_ms = largest_offset([self.clock_offset_ms, content.clock_offset_ms])
         if self._metadata is None:
             if isinstance(content, BackupHeader):
                 self.head = content

@@ -32,6 +32,7 @@ from mosaik.primitives.access import MAX_REVOKED, access_codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp
+from mosaik.storage.backup.clock_offset import require_real_time
 from mosaik.storage.backup.format import (
     BackupContents,
     BackupHeader,
@@ -181,6 +182,7 @@ def _plan(
                 kept.advance(entry)
             elif entry.kind is EntryKind.COMMAND:
                 left_out.add(entry)
+    require_real_time(until, head.clock_offset_ms, first, last.moment)
     require_retained(until, first, last.moment, head.current_ms)
     report = RewindReport(
         group=header.identity.group.hex(),

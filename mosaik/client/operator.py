@@ -205,7 +205,8 @@ class Operator:
             member: By default the leader, or another member if no leader answers. A `host:port` is
                 dialed directly, so it may name a node that has not become a member.
         """
-        return await self._ask(await self._find(member), operations.GetStatus(), GroupReport)
+        operation = operations.GetStatus(knows_notices=True)
+        return await self._ask(await self._find(member), operation, GroupReport)
 
     async def backup(
         self,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from mosaik._system.limits import count_open_files, open_files_limit
@@ -49,6 +49,9 @@ from mosaik.storage.backup.file import write_backup
 from mosaik.tickets.validator import TicketValidator, has_same_keys
 from mosaik.transport.contract import CloseReason
 
+if TYPE_CHECKING:
+    from mosaik.services.backup.bucket.lister import Lister
+
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
@@ -83,6 +86,7 @@ class Groups:
         backup: BackupSection | None = None,
     ) -> None:
         self._backup = backup or BackupSection()
+        self._listers: WeakValueDictionary[str, Lister] = WeakValueDictionary()
         self._rows = rows or RowStorage()
         self._roster = roster or Roster()
         self._node = node
@@ -165,7 +169,7 @@ class Groups:
             if running is None:
                 self._shared.peering.require_room(len(self._active))
             after = running.task if running is not None else None
-            build_shipper = prepare_shipper(backup or self._backup)
+            build_shipper = prepare_shipper(backup or self._backup, self._listers)
             running = RunningGroup(
                 self._node,
                 config,

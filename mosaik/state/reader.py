@@ -21,6 +21,7 @@ from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of, no_rows_error
 from mosaik.state.state import State
+from mosaik.storage.backup.clock_offset import require_real_time
 from mosaik.storage.backup.format import LogHeader, check_backup, read_runs, read_snapshot_chunks
 from mosaik.storage.backup.point import Moment, parse_point, require_retained
 
@@ -72,6 +73,7 @@ class StateReader:
         self.last_index: Final[int] = self._log.last_id.index
         self.is_committed: Final[bool] = contents.header.hot
         self._current_ms = contents.header.current_ms
+        self._clock_offset_ms = contents.clock_offset_ms
 
     def state(self, at: int | datetime | str | None = None) -> State:
         """Return the newest state, or an earlier one.
@@ -82,6 +84,7 @@ class StateReader:
 
         Raises:
             NotRetained: The backup does not reach that point. The error has the range that it holds.
+                Also for a time, if the backup shows that log time was far from the clocks.
             GroupMismatch: The group's state machine is no `Machine`.
             ConfigError: ``at`` is invalid.
         """
@@ -94,6 +97,7 @@ class StateReader:
                 first = first if first.index else last
                 if not last.is_after(point):
                     replay.apply(entry, effects_of(entry))
+        require_real_time(point, self._clock_offset_ms, first, last)
         require_retained(point, first, last, self._current_ms)
         if replay.moment == last and not replay.attributes.names():
             raise no_rows_error()

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import pytest
 import time_machine
+from msgspec.structs import replace
 
 from mosaik import ConfigError, EncryptionKey, Operator
 from mosaik.admin.backup import back_up_store
@@ -27,7 +28,7 @@ from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.state import StateReader
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.format import BackupHeader, check_backup
 from mosaik.storage.backup.point import Moment
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.admin.test_rewind import Notes, entries_of
@@ -376,3 +377,50 @@ async def test_memory_of_merging_and_fetching_is_far_below_the_size_of_the_backu
     finally:
         tracemalloc.stop()
     assert peak < fetched.path.stat().st_size / 4
+
+
+async def merge_a_run_with_a_clock_offset(shipped: Shipped) -> None:
+    await shipped.base(2)
+    header = replace(shipped.history.run_header, clock_offset_ms=60_000)
+    entries = shipped.history.entries[shipped.index(4) : shipped.index(6)]
+    await shipped.run(2, 4)
+    await shipped.bucket.merge(
+        [await shipped.bucket.put_run(header, entries), await shipped.run(6, 8)]
+    )
+
+
+async def test_time_is_refused_until_a_base_follows_a_clock_offset(shipped: Shipped) -> None:
+    await merge_a_run_with_a_clock_offset(shipped)
+    await shipped.base(10)
+    for note in 3, 7:
+        with pytest.raises(NotRetained, match="60 s ahead of a host's clock"):
+            shipped.fetch(shipped.time(note))
+        assert shipped.fetch(shipped.index(note)) == note
+    assert shipped.fetch(shipped.time(10)) == 10
+    (fetched,) = fetch_backups(shipped.url, shipped.directory, Selection(shipped.index(7)))
+    with pytest.raises(NotRetained, match="Name an index"):
+        StateReader(fetched.path).state(shipped.time(3))
+
+
+async def test_merge_that_keeps_the_last_header_hides_a_clock_offset(
+    shipped: Shipped, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(Bucket._rewrite, "for each in headers", "for each in headers[-1:]").plant(monkeypatch)
+    await merge_a_run_with_a_clock_offset(shipped)
+    assert shipped.fetch(shipped.time(3)) == 3
+
+
+async def test_time_is_refused_if_the_backup_ends_in_the_future(
+    shipped: Shipped, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await shipped.fill()
+    monkeypatch.setattr(
+        "time.time_ns", lambda: (shipped.history.notes[12].time_ms - 60_000) * 10**6
+    )
+    with pytest.raises(NotRetained, match="60 s ahead of"):
+        shipped.fetch(shipped.time(3))
+
+
+def test_header_without_a_measured_offset_shows_only_entries_from_its_future() -> None:
+    head = BackupHeader(100_000, "0.13.0", "", b"", hot=True)
+    assert [head.offset_at(end_ms) for end_ms in (0, 101_000, 160_000)] == [0, 0, 60_000]

@@ -347,6 +347,18 @@ class StatusRequest(_Message, frozen=True, tag=40):
     """A request for the receiver's status; see `mosaik.replica.bonds.statuses`."""
 
 
+class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
+    """What a member has seen in its continuous backup.
+
+    Attributes:
+        last_index: The highest index of its cluster's objects there.
+        erased_index: The latest purge of the backups, if nothing from before it is left there; else 0.
+    """
+
+    last_index: Count = 0
+    erased_index: Count = 0
+
+
 class StatusReply(_Message, frozen=True, tag=41):
     """The sender's status. Only a leader has ``match_indices``. ``problems`` holds `Problem` codes."""
 
@@ -366,6 +378,14 @@ class StatusReply(_Message, frozen=True, tag=41):
     calls: Annotated[tuple[CallReport, ...], Meta(max_length=2 * MAX_REPORTS)] = ()
     #: The default quota of a `KeyValue` store that fits the sender's memory. 0 is no limit, None unknown.
     fitting_quota: Count | None = 0
+    #: None from mosaik 0.13.
+    backup: BackupStatus | None = None
+    #: Codes that must not be in ``problems``, where mosaik 0.13 takes an unknown one for ill health.
+    notices: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
+
+    @property
+    def all_problems(self) -> tuple[str, ...]:
+        return (*self.problems, *self.notices)
 
 
 class DrainTasks(_Message, frozen=True, tag=42):

@@ -79,7 +79,8 @@ async def stream_groups(
         for store, opened in logs.items():
             known += await opened.call(partial(list_groups, store))
     url = next(iter(logs)).describe().url
-    head = BackupHeader.now(url, bytes(node.peer), hot=True, groups=known)
+    log_times = [each.log_time() for each in groups]
+    head = BackupHeader.now(url, bytes(node.peer), hot=True, groups=known, log_times=log_times)
     keys = next((store.keys for store in logs if store.keys), ())
     async with aclosing(encrypt_backup(keys, _encode(head, groups, history))) as pieces:
         async for piece in pieces:

@@ -53,6 +53,12 @@ BACKUP_PROBLEMS: Final = {
         "This node ships no backup, because it has no encryption key and the backup is encrypted.",
         "Set [storage] encryption_key_file. If the group is no longer encrypted, set another [backup] url.",
     ),
+    "backup_split": (
+        "warning",
+        "This node does not see the backup that the member {member} ships to, so each has its own.",
+        "Give all members one [backup] url, and mount the same share on every host. Delete the stray "
+        "copy, which no purge reaches afterwards. The problem ends soon after the next command.",
+    ),
     "member_backup_problem": (
         "warning",
         "The member {member} reports a problem of the backup: {problems}.",

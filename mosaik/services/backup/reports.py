@@ -1,8 +1,14 @@
 """What a member reports about its continuous backup, in the status and after a purge."""
 
 import time
+from typing import Final
 
 import msgspec
+
+#: The problems with which a purge does not advance in the backup.
+BLOCKING_PURGE: Final = frozenset(
+    {"backup_failing", "backup_lagging", "backup_forked", "backup_unencrypted", "backup_split"}
+)
 
 
 class RestorableRange(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,7 +66,8 @@ class BackupPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
             ``"retained"`` until retention deletes that, ``"working"`` on deleting it now, or ``"failed"``
             while the backup has a problem. The members go on by themselves.
         erased_at: If it is retained: when the last erased value leaves the backup, in seconds since 1970.
-        error: If it has failed: the codes of the problems, which the status explains.
+        error: If it has failed: the codes of the problems, which the status explains, or why a member
+            cannot confirm the deletion.
         other_chains: How the names begin of the objects of other clusters or ids of the group, as from
             before a restore or a rebind; at most 100. They may hold the erased values, and mosaik never
             deletes them, because they may belong to a copy that still runs.

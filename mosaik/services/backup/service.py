@@ -2,30 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, MutableMapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from mosaik.config import BackupSection
+from mosaik.replica.bonds.wire import BackupStatus
 from mosaik.replica.lifecycle import RunningGroup
 
 if TYPE_CHECKING:
+    from mosaik.services.backup.bucket.lister import Lister
     from mosaik.services.backup.shipping.shipper import Shipper
 
 #: Its name in `RunningGroup.services`.
 SHIPPER: Final = "shipper"
 
 
-def prepare_shipper(settings: BackupSection) -> Callable[[RunningGroup], Shipper] | None:
-    """Check the backup's URL, and return a function that builds the shipper. Return None without a URL."""
+def prepare_shipper(
+    settings: BackupSection, listers: MutableMapping[str, Lister]
+) -> Callable[[RunningGroup], Shipper] | None:
+    """Check the backup's URL, and return a function that builds the shipper. Return None without a URL.
+
+    ``listers`` has those of the node's groups, by URL.
+    """
     if settings.url is None:
         return None
-    from mosaik.services.backup.bucket.bucket import open_bucket
+    from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
     from mosaik.services.backup.shipping.shipper import Shipper
 
-    return partial(Shipper, settings=settings, bucket=open_bucket(settings.url))
+    own = open_bucket(settings.url)
+    bucket = Bucket(own.store, lister=listers.setdefault(settings.url, own.lister))
+    return partial(Shipper, settings=settings, bucket=bucket)
 
 
 def shipper_of(running: RunningGroup) -> Shipper | None:
     """Return the group's shipper, if it has a continuous backup."""
     return cast("Shipper | None", running.services.get(SHIPPER))
+
+
+def describe_backup(running: RunningGroup) -> BackupStatus:
+    """Return what this member tells a peer about its backup. Without one, it has nothing to erase."""
+    if (shipper := shipper_of(running)) is None:
+        return BackupStatus(erased_index=running.host.applier.sessions.purge.backups_index)
+    return shipper.describe_to_peer()

@@ -27,4 +27,5 @@ taken off the list when it joins again, or by a `Forget` step. An operator logs 
 for a member that has left and says in its goodbye that it has erased its files.
 
 `member` does that work, and `progress` begins a purge and reports on it.
+`backups` adds the continuous backup.
 """

@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from mosaik.consensus import View
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.primitives.membership import Replica
 from mosaik.replica.apply.sweep_reports import SweepReport
@@ -14,10 +13,10 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.sessions.purge_state import Begin, Forget, PurgeState
 from mosaik.replica.snapshots.store_choice import why_no_snapshots
 from mosaik.replica.state import FENCED
-from mosaik.services.backup.problems import backup_problems
 from mosaik.services.backup.reports import BackupPurgeReport
 from mosaik.services.backup.service import shipper_of
 from mosaik.services.operations.timers import catch_up, list_sweeps
+from mosaik.services.purge.backups import report_backup
 from mosaik.services.purge.member import POLL, limit_texts, purger_of
 from mosaik.services.purge.unfinished import prepare_unfinished_work, wait_for_sweeps
 
@@ -145,9 +144,8 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         *(_report_member(running, each.replica, is_former=False) for each in configuration.members),
         *(_report_member(running, each, is_former=True) for each in former),
     )
-    backup = None
-    if (shipper := shipper_of(running)) is not None and state.index:
-        backup = await shipper.report_purge(_known_problems(running, view))
+    finished = [each for each in members if each.state == "done" and not each.is_former]
+    backup = await report_backup(running, view, [bytes.fromhex(each.peer) for each in finished])
     obstacles = tuple(_find_obstacles(state, members, backup))
     return PurgeReport(
         index=state.index,
@@ -163,13 +161,6 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         ),
         backup=backup,
     )
-
-
-def _known_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
-    """Return the codes of this member's and the leader's problems. Either can hide the progress."""
-    own = backup_problems(running)
-    reply = running.mesh.statuses.recent(view.leader.peer) if view.leader is not None else None
-    return (*own, *(reply.problems if reply is not None else ()))
 
 
 def _report_member(

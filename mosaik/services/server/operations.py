@@ -51,6 +51,7 @@ from mosaik.services.purge.progress import (
 )
 from mosaik.services.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.services.status.build import is_available, is_connected
+from mosaik.services.status.problems.catalog import NOTICES
 from mosaik.services.status.problems.members import is_fenced
 
 T = TypeVar("T")
@@ -67,11 +68,17 @@ class GetStatus(_Operation, frozen=True, tag=0):
     """Report the member's view of the group."""
 
     is_read: ClassVar[bool] = True
+    #: False from mosaik 0.13, whose `status --wait` would wait for the `NOTICES` to end.
+    knows_notices: bool = False
 
     async def run(self, running: RunningGroup) -> GroupReport:
         # An operator may ask only once, and stop a node if all is well. So detect a frozen member now.
         await running.mesh.statuses.probe()
-        return await inspect_group(running)
+        report = await inspect_group(running)
+        if self.knows_notices:
+            return report
+        known = tuple(each for each in report.problems if each.code not in NOTICES)
+        return msgspec.structs.replace(report, problems=known)
 
 
 class RemoveMember(_Operation, frozen=True, tag=1):

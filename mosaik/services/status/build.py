@@ -21,12 +21,12 @@ from mosaik.replica.identity.config import SETTINGS
 from mosaik.replica.identity.key import GroupKey
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.telemetry.expiries import ExpiryReport
-from mosaik.services.backup.service import shipper_of
+from mosaik.services.backup.service import describe_backup, shipper_of
 from mosaik.services.operations.tasks import task_health
 from mosaik.services.operations.timers import list_sweeps
 from mosaik.services.purge.member import purger_of
 from mosaik.services.status.limits import group_limits
-from mosaik.services.status.problems.catalog import problem
+from mosaik.services.status.problems.catalog import NOTICES, problem
 from mosaik.services.status.problems.diagnosis import find_problems, is_disabled, own_problems
 from mosaik.services.status.reports import (
     AttributeSize,
@@ -170,19 +170,22 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
     running.host.fitness.announce()
     view = _current_view(running)
     matches = list(running.match_indices().items())
+    codes = [each.code for each in islice(own_problems(running, view), 16)]
     return StatusReply(
         release=__version__,
         term=view.term,
         commit_index=running.state.commit_index,
         applied=running.host.applier.applied,
         has_quorum=_has_quorum(running, view),
-        problems=tuple(each.code for each in islice(own_problems(running, view), 16)),
+        problems=tuple(code for code in codes if code not in NOTICES),
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
         draining=running.state.draining.value,
         old_key_uses=old_key_uses(running),
         is_busy=running.host.applier.is_rebuilding or purger_of(running).is_in_turn,
         calls=running.port.call_health.reports(),
         fitting_quota=running.state.fitting_quota,
+        backup=describe_backup(running),
+        notices=tuple(code for code in codes if code in NOTICES),
     )
 
 

@@ -79,6 +79,7 @@ from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.old_release import old_data_error
 from mosaik.primitives.position import Count
+from mosaik.storage.backup.clock_offset import infer_offset, largest_offset, measure_offset
 from mosaik.storage.backup.point import Moment
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.framework.format.metadata import refuse_later_log_format
@@ -110,7 +111,8 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     """The first frame of a backup. A ``hot`` one is of a running node, and holds only committed entries.
 
     ``made_ms`` counts from the Unix epoch. ``groups`` are the groups that the node had, whether or not
-    the backup holds them.
+    the backup holds them. ``clock_offset_ms`` is the largest of its logs, or None if it was not measured;
+    see `mosaik.storage.backup.clock_offset`.
     """
 
     made_ms: int
@@ -119,11 +121,27 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     peer: bytes
     hot: bool
     groups: tuple[Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)], ...] = ()
+    clock_offset_ms: int | None = None
 
     @classmethod
-    def now(cls, url: str, peer: bytes, *, hot: bool, groups: Iterable[bytes] = ()) -> BackupHeader:
+    def now(
+        cls,
+        url: str,
+        peer: bytes,
+        *,
+        hot: bool,
+        groups: Iterable[bytes] = (),
+        log_times: Sequence[int] = (),
+    ) -> BackupHeader:
         known = tuple(sorted({*map(bytes, groups)}))
-        return cls(time.time_ns() // 1_000_000, __version__, url, peer, hot, known)
+        offset_ms = largest_offset(map(measure_offset, log_times)) if log_times else None
+        return cls(time.time_ns() // 1_000_000, __version__, url, peer, hot, known, offset_ms)
+
+    def offset_at(self, end_ms: int) -> int:
+        """Return the clock offset of a backup whose log had reached the time ``end_ms`` when it was begun."""
+        if self.clock_offset_ms is None:
+            return infer_offset(end_ms, self.made_ms)
+        return self.clock_offset_ms
 
     @property
     def current_ms(self) -> int:
@@ -401,6 +419,13 @@ class BackupContents(NamedTuple):
     logs: tuple[LogHeader, ...]
     size: int
     ends: Mapping[bytes, Moment]
+
+    @property
+    def clock_offset_ms(self) -> int:
+        """The clock offset that the backup shows."""
+        ends = [each.time_ms for each in self.ends.values()]
+        # On a running node, the other logs grow while the first is read.
+        return self.header.offset_at(max(ends[:1] if self.header.hot else ends, default=0))
 
 
 def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:

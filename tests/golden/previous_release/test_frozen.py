@@ -1,9 +1,47 @@
 """What the previous release has recorded stays as it is, even if ``make golden`` is run."""
 
-import pytest
+from typing import Any, cast
 
+import msgspec
+import pytest
+from msgspec import msgpack
+
+from mosaik.encoding.codec import PlainCodec
+from mosaik.replica.bonds.wire import StatusReply
+from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.services.server.operator_protocol import OperatorRequest
+from mosaik.storage.backup.format import BackupHeader
 from tests.golden import RECORDED
+from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
+
+#: The optional fields that have been appended since, with their defaults. The previous release skips them.
+APPENDED: dict[type[msgspec.Struct], str] = {
+    BackupHeader: ", clock_offset_ms=None",
+    RunHeader: ", clock_offset_ms=0",
+    StatusReply: ", backup=None, notices=[]",
+    OperatorRequest: "knows_notices=False",
+}
+
+
+def begins_with(new: Any, old: Any) -> bool:
+    """Return True if two decoded messages differ only by further items at the ends of arrays."""
+    if not isinstance(old, list):
+        return bool(new == old)
+    items = cast("list[object]", old)
+    return len(new) >= len(items) and all(map(begins_with, new, items))
+
+
+def is_extended(sample: str) -> bool:
+    """Return True if a sample is read and written as before, but for the `APPENDED` fields."""
+    digits, _, meaning = sample.partition(" ")
+    for cls, fields in APPENDED.items():
+        if meaning.startswith(f"{cls.__name__}("):
+            codec, old = PlainCodec[Any](cls), bytes.fromhex(digits)
+            value = codec.decode(old)
+            is_kept = begins_with(msgpack.decode(codec.encode(value)), msgpack.decode(old))
+            return is_kept and show(value).replace(f"{fields})", ")") == meaning
+    return False
 
 
 @pytest.mark.parametrize("name", ["messages.txt", "frames.txt", "fields.txt"])
@@ -11,7 +49,8 @@ def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: st
     require_previous()
     previous = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}").splitlines()
     current = {*(RECORDED / name).read_text("utf-8").splitlines()}
-    assert [line for line in previous if line not in current and not line.startswith("# ")] == []
+    lost = [line for line in previous if line not in current and not line.startswith("# ")]
+    assert [line for line in lost if not is_extended(line)] == []
 
 
 def test_stores_and_archives_of_the_previous_release_are_unchanged() -> None:

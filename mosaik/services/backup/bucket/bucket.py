@@ -11,16 +11,21 @@ from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence
 from contextlib import aclosing
 from typing import Any, Final, TypeAlias, cast
 
+from msgspec.structs import replace
+
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import CodecError, ConfigError, CorruptEntry, InvalidSnapshot, StorageUnavailable
 from mosaik.primitives.encryption import Keys, require_key
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.coverage import path_from, stretches
+from mosaik.services.backup.bucket.lister import Lister
 from mosaik.services.backup.bucket.names import BackupObject, Chain, parse_name
 from mosaik.services.backup.bucket.run_format import RunDecoder, RunEncoder, RunHeader
+from mosaik.storage.backup.clock_offset import largest_offset
 from mosaik.storage.backup.format import (
     BackupDecoder,
+    BackupHeader,
     LogHeader,
     Piece,
     decrypt_backup,
@@ -58,8 +63,9 @@ class Bucket:
     a later format `StorageMismatch`, and an object that is not what its name says `CorruptEntry`.
     """
 
-    def __init__(self, store: SnapshotStore, keys: Keys = ()) -> None:
+    def __init__(self, store: SnapshotStore, keys: Keys = (), lister: Lister | None = None) -> None:
         self.store: Final = store
+        self.lister: Final = lister or Lister()
         self.keys: Final = keys
         self.url: Final = store.url
         self.watch: Final = StallWatch(store)
@@ -73,7 +79,7 @@ class Bucket:
 
     async def list_related(self, chain: Chain) -> builtins.list[BackupObject]:
         """Return the objects of the chains that are related to ``chain``, whose cluster may be empty."""
-        names = await self.watch.wait(self.store.names(""))
+        names = await self.watch.wait(self.lister.names(self.store))
         ids = [each for each in (chain.group, chain.family, chain.cluster) if each]
         return await self._parse(name for name in names if any(each in name for each in ids))
 
@@ -188,7 +194,10 @@ class Bucket:
 
     async def _rewrite(self, path: Sequence[BackupObject]) -> BackupObject:
         """Store the entries of `read_path` as one run."""
-        header = await self.read_header(path[-1])  # Its numbers never decrease along a log.
+        headers = [await self.read_header(each) for each in path]
+        offset_ms = largest_offset(each.clock_offset_ms for each in headers)
+        # The other numbers never decrease along a log.
+        header = replace(headers[-1], clock_offset_ms=offset_ms)
         encoder, end = RunEncoder(), path[-1]
 
         async with aclosing(self._read_path(path)) as contents:
@@ -213,6 +222,19 @@ class Bucket:
                 if header := run_header_of(content):
                     return header
         raise AssertionError("`read` refuses an object without a header")
+
+    async def read_origin(self, base: BackupObject) -> BackupHeader:
+        """Return the header that says when and where a base was made."""
+        async with aclosing(self.read(base)) as contents:
+            head = await anext(contents)
+        assert isinstance(head, BackupHeader)
+        return head
+
+    async def read_clock_offset(self, stored: BackupObject) -> int:
+        """Return the clock offset that an object shows, in milliseconds."""
+        if stored.is_base:
+            return (await self.read_origin(stored)).offset_at(stored.end_ms)
+        return (await self.read_header(stored)).clock_offset_ms
 
     async def _delete_contained(
         self, merged: BackupObject, runs: Sequence[BackupObject]

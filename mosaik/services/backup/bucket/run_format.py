@@ -36,12 +36,14 @@ class RunHeader(msgspec.Struct, frozen=True, array_like=True):
     """The log that a run is of, and what a restore needs to know besides its entries.
 
     The generations of the group key below ``key_floor`` are retired. ``log_format`` is that of `HardState`.
+    `mosaik.storage.backup.clock_offset` explains ``clock_offset_ms``.
     """
 
     group: bytes
     cluster_id: bytes
     key_floor: Count = 0
     log_format: Count = LOG_FORMAT
+    clock_offset_ms: int = 0
 
 
 _header_codec: Final[Codec[RunHeader]] = PlainCodec(RunHeader, limit=1024)

@@ -17,6 +17,7 @@ class Listing:
         foreign: The chains of other clusters and of other group ids. This member never deletes them.
         other_clusters: The ids of those clusters.
         other_groups: Those group ids, as from before a rebind.
+        last_index: The highest index in this cluster's objects, under any key, or 0.
     """
 
     def __init__(
@@ -34,6 +35,8 @@ class Listing:
         self.foreign: Final = [it for name, it in chains.items() if not self.is_ours(name)]
         self.other_groups: Final = sorted({name.group for name in chains} - {chain.group})
         self.other_clusters: Final = sorted({name.cluster for name in chains} - {chain.cluster})
+        ends = (each.last for each in self.objects if self.is_ours(each.chain))
+        self.last_index: Final = max(ends, default=0)
         self.lacks_key: Final = not chain.key and any(
             name.key and (self.is_ours(name) or not self.own.bases) for name in chains
         )

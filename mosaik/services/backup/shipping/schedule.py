@@ -33,6 +33,11 @@ class Schedule(NamedTuple):
         )
 
 
+def until_next_tick(now: float, period: float) -> float:
+    """Return the seconds until the next multiple of ``period``, also after a timer that fired early."""
+    return int(now / period + 1.1) * period - now
+
+
 class LogFacts(NamedTuple):
     """What the plan depends on besides the listing.
 
@@ -95,6 +100,8 @@ def find_expired(listing: Listing, schedule: Schedule, log: LogFacts) -> Expiry 
     # An object that ends after the base has entries that must stay. A later base replaces it.
     older = [each for each in listing.before(base.after) if each.last <= base.last]
     older = [each for each in older if each.chain == base.chain]
+    # A renewed base replaces the shorter ones of its snapshot.
+    older += [it for it in listing.own.bases if it.after == base.after and it.last < base.last]
     return Expiry(base, sorted({*older, *retired})) if older or retired else None
 
 

@@ -2,6 +2,8 @@
 
 A ticker starts the *passes*, which list the bucket and ship runs, one at a time. A pass starts the upkeep.
 The ticker itself never touches the bucket, so the lag is known even while a call to it hangs.
+
+Ticks and periodic listings fall on multiples of their periods, so that a node's groups share each listing.
 """
 
 import asyncio
@@ -16,8 +18,10 @@ from msgspec.structs import replace
 from mosaik._util.loops import run_in_thread
 from mosaik._util.pacing import Backoff
 from mosaik.config import BackupSection
+from mosaik.encoding.digest import short
 from mosaik.errors import MosaikError, UnexpectedStore
 from mosaik.primitives.hard_state import LogId
+from mosaik.replica.bonds.wire import BackupStatus
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.earlier_cluster import Search, list_until_answered
 from mosaik.replica.log.open import OpenedLog
@@ -30,7 +34,7 @@ from mosaik.services.backup.shipping import status
 from mosaik.services.backup.shipping.gaps import Gaps
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.refusals import refuse_bootstrap, refuse_shorter_log
-from mosaik.services.backup.shipping.schedule import Schedule
+from mosaik.services.backup.shipping.schedule import Schedule, until_next_tick
 from mosaik.services.backup.shipping.source import LogSource
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
 from mosaik.storage.snapshots.file import FileSnapshotStore
@@ -81,6 +85,11 @@ class _Progress:
         self.fork_index = 0
         #: A recovery index, and the log time of the entry after it.
         self.oldest_missing: tuple[int, int] = (-1, 0)
+        #: The highest index that the bucket has ever shown, and a leader whose uploads do not arrive there.
+        self.highest_index = 0
+        self.split_from = b""
+        #: How far the log was pruned when the last listing began. Nothing older was shipped since.
+        self.pruned_at_listing = 0
 
 
 class Shipper(Service):
@@ -114,7 +123,7 @@ class Shipper(Service):
     def attach(self, opened: OpenedLog) -> None:
         """Start on an open log."""
         keys = opened.store.keys or self._group.node.encryption_keys
-        self._bucket = Bucket(self._bucket.store, keys)
+        self._bucket = Bucket(self._bucket.store, keys, self._bucket.lister)
         self._source = LogSource(self._group, opened, self._update_hold)
         self._passing = asyncio.Lock()
         self._start(self._tick_forever(self._source))
@@ -207,6 +216,8 @@ class Shipper(Service):
                 found["backup_failing"] = {"action": action, "error": retries.error}
         if self._bucket.watch.is_stalled:
             found["backup_failing"] = {"action": "reach", "error": "a call that does not return"}
+        if progress.split_from:
+            found["backup_split"] = {"member": short(progress.split_from)}
         if gap := progress.gaps.latest(self._group.log_time()):
             found["backup_gap"] = {"first": gap[0], "last": gap[1]}
         if progress.listing is not None:
@@ -216,15 +227,35 @@ class Shipper(Service):
 
     async def report_purge(self, problems: Iterable[str]) -> BackupPurgeReport:
         """Report the latest purge after a new listing, given the codes of the group's problems."""
-        source, age = self._source, self._loop.time() - self._progress.listed_at
-        may_list = not self._passing.locked() and self._loop.time() >= self._pass_retries.due_at
-        if source is not None and may_list and age > min(_BRIEF_WAIT, self._schedule.interval):
-            task = self._start(self._run_pass(source, must_list=True))
+        if task := self._list_for_report():
             await asyncio.wait([task], timeout=_BRIEF_WAIT)
         purge, now_ms = self._group.host.applier.sessions.purge, self._group.log_time()
         listing = self._progress.listing
         report = status.describe_purge(self.url, self._schedule, listing, purge, now_ms, problems)
         return replace(report, other_chains=status.other_chains(listing) if listing else ())
+
+    def describe_to_peer(self) -> BackupStatus:
+        """Return what the last listing shows. If a purge waits for it, list again for the next request."""
+        source, listing = self._source, self._progress.listing
+        if source is None or listing is None:
+            return BackupStatus()
+        index = self._group.host.applier.sessions.purge.backups_index
+        if not index or source.pruned_index < index:  # Older entries may still be shipped.
+            return BackupStatus(listing.last_index)
+        # The peer reports the chains of other clusters itself, if it sees them.
+        hides_chains = listing.foreign and self._progress.split_from
+        if self._progress.pruned_at_listing < index or listing.before(index) or hides_chains:
+            self._list_for_report()
+            return BackupStatus(listing.last_index)
+        return BackupStatus(listing.last_index, erased_index=index)
+
+    def _list_for_report(self) -> asyncio.Task[None] | None:
+        """Start a listing, unless one is running or recent, or the last has just failed."""
+        source, age = self._source, self._loop.time() - self._progress.listed_at
+        may_list = not self._passing.locked() and self._loop.time() >= self._pass_retries.due_at
+        if source is not None and may_list and age > min(_BRIEF_WAIT, self._schedule.interval):
+            return self._start(self._run_pass(source, must_list=True))
+        return None
 
     def _lag(self) -> float:
         listing, now = self._progress.listing, self._loop.time()
@@ -263,7 +294,8 @@ class Shipper(Service):
                     is_measured = True
             # The first base should not wait a whole interval for the first command.
             has_base = self._progress.listing is not None and self._progress.listing.own.end
-            await asyncio.sleep(min(self._schedule.interval, inf if has_base else _BRIEF_WAIT))
+            period = min(self._schedule.interval, inf if has_base else _BRIEF_WAIT)
+            await asyncio.sleep(until_next_tick(self._loop.time(), period))
 
     @property
     def _is_stuck(self) -> bool:
@@ -341,7 +373,7 @@ class Shipper(Service):
         term = view.term if view is not None and view.is_leader else 0
         is_elected = term not in (0, progress.led_term)
         purge = log.purge_index if term and index_of(log.snapshot) >= log.purge_index else 0
-        is_periodic = now - progress.listed_at >= self._schedule.listing
+        is_periodic = progress.listed_at < now - now % self._schedule.listing
         lists = must_list or is_periodic or is_elected or purge > progress.seen_purge
         may_keep_up = lists and not (self._is_keeping_up or must_ship)
         listing = progress.listing
@@ -349,12 +381,16 @@ class Shipper(Service):
             listing = await self._list(progress)
             progress.led_term, progress.seen_purge = term, purge
         if is_elected:
+            progress.split_from = b""  # From now on, the others compare with this member.
             self._upkeep.on_elected(listing, log.now_ms)
         if not log.applied or listing.lacks_key:
             return
-        if lists and now - progress.seen_at >= self._schedule.listing:
+        # Two periodic listings may be a little less than their period apart.
+        if lists and now - progress.seen_at >= 0.9 * self._schedule.listing:
             span = listing.range_to_extend(source.pruned_index)
-            must_ship |= progress.seen_index > (span.last.index if span else 0)
+            if progress.seen_index > (span.last.index if span else 0):
+                must_ship = True
+                listing = await self._compare_with_leader(progress, listing)
             progress.seen_index, progress.seen_at = log.applied, now
         if (term or must_ship) and await self._confirm(source, progress, listing):
             await self._ship(source, progress, listing, log.applied)
@@ -363,14 +399,39 @@ class Shipper(Service):
 
     async def _list(self, progress: _Progress) -> Listing:
         assert progress.chain is not None
+        pruned_index = self._source.pruned_index if self._source is not None else 0
         objects = await self._bucket.list_related(progress.chain)
         progress.listed_at = self._loop.time()
-        return await self._learn(progress, objects)
+        known_index = progress.highest_index
+        listing = await self._learn(progress, objects)
+        progress.pruned_at_listing = pruned_index
+        if listing.last_index > known_index:  # Another member's uploads arrive here.
+            progress.split_from = b""
+        return listing
+
+    async def _compare_with_leader(self, progress: _Progress, listing: Listing) -> Listing:
+        """Find out whether the leader has shipped elsewhere what the bucket lacks. Return the last listing.
+
+        The end of a backup never moves back. So a listing that begins after the leader's reply reaches at
+        least as far as that reply says, if both are of one bucket.
+        """
+        view, statuses = self._group.port.view, self._group.mesh.statuses
+        if view is None or view.leader is None or view.is_leader:
+            return listing
+        await statuses.refresh()
+        reply = statuses.recent(view.leader.peer)
+        shipped = reply.backup.last_index if reply is not None and reply.backup is not None else 0
+        if shipped > progress.highest_index:
+            listing = await self._list(progress)
+        if shipped > progress.highest_index:
+            progress.split_from = view.leader.peer
+        return listing
 
     async def _learn(self, progress: _Progress, objects: Iterable[BackupObject]) -> Listing:
         assert progress.chain is not None
         corrupt = frozenset(self._upkeep.corrupt)
         listing = progress.listing = await run_in_thread(Listing, progress.chain, objects, corrupt)
+        progress.highest_index = max(progress.highest_index, listing.last_index)
         if self._source is not None:
             progress.gaps.update(listing, self._schedule, self._source.facts())
         self._update_hold()

@@ -22,6 +22,7 @@ from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.services.backup.header import read_applied_header
 from mosaik.services.backup.shipping.schedule import LogFacts
+from mosaik.storage.backup.clock_offset import measure_offset
 from mosaik.storage.backup.format import SNAPSHOT_ERRORS, BackupHeader, stream_backup, verify_run
 
 #: The entries that one call to the store looks up.
@@ -155,9 +156,18 @@ class LogSource:
             batches += entries.runs
             total += size
         header = RunHeader(
-            bytes(config.group_id), state.cluster_id, config.keys.floor, state.log_format
+            bytes(config.group_id),
+            state.cluster_id,
+            config.keys.floor,
+            state.log_format,
+            measure_offset(self._group.log_time()),
         )
         return await bucket.put_run(header, Entries[Any](batches))
+
+    async def ensure_snapshot(self, index: int) -> None:
+        """Take a snapshot, unless this member has one that includes ``index``."""
+        if index_of(self.facts().snapshot) < index:
+            await self._group.snapshots.take()
 
     async def ship_base(self, bucket: Bucket) -> BackupObject:
         """Ship the newest snapshot that exists anyway, and the applied entries since."""
@@ -192,7 +202,12 @@ class LogSource:
         if end_ms is None:
             raise StorageUnavailable(f"entry {last} was pruned before it could be shipped")
         frames = stream_backup(
-            BackupHeader.now(opened.describe().url, bytes(group.node.peer), hot=True),
+            BackupHeader.now(
+                opened.describe().url,
+                bytes(group.node.peer),
+                hot=True,
+                log_times=[group.log_time()],
+            ),
             [(header, opened.storage)],
             opened.call,
             lambda _: nullcontext(group.snapshots.require_inventory().archive),

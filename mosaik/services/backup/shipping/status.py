@@ -4,7 +4,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from mosaik.replica.sessions.purge_state import PurgeState
-from mosaik.services.backup.reports import BackupPurgeReport, BackupReport, RestorableRange
+from mosaik.services.backup.reports import (
+    BLOCKING_PURGE,
+    BackupPurgeReport,
+    BackupReport,
+    RestorableRange,
+)
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import Schedule
 
@@ -17,10 +22,6 @@ MAX_LAG: Final = 300.0
 _IN_USE_MS: Final = 600_000
 #: The most ranges and clusters in a report.
 _MAX_LISTED: Final = 100
-#: The problems with which a purge does not advance in the backup.
-_BLOCKING: Final = frozenset(
-    {"backup_failing", "backup_lagging", "backup_forked", "backup_unencrypted"}
-)
 
 
 def describe(url: str, schedule: Schedule, listing: Listing | None, lag: float) -> BackupReport:
@@ -85,7 +86,7 @@ def describe_purge(
     older = listing.before(purge.index) if listing is not None else []
     if listing is not None and listing.own.bases and not older:
         return BackupPurgeReport(url=url, state="done")
-    if codes := sorted(_BLOCKING.intersection(problems)):
+    if codes := sorted(BLOCKING_PURGE.intersection(problems)):
         return BackupPurgeReport(url=url, state="failed", error=", ".join(codes))
     if listing is None or purge.backups_index == purge.index or not older:
         return BackupPurgeReport(url=url, state="working")

@@ -1,8 +1,10 @@
 """`Upkeep`: further bases, merging and expiry. It deletes only what it has read a replacement of."""
 
+import time
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from mosaik.errors import CorruptEntry
+from mosaik.errors import CorruptEntry, SnapshotUnavailable
 from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.shipping.listing import Listing
@@ -15,6 +17,7 @@ from mosaik.services.backup.shipping.schedule import (
     is_base_due,
 )
 from mosaik.services.backup.shipping.source import LogSource
+from mosaik.storage.backup.clock_offset import measure_offset
 
 
 class Plan(NamedTuple):
@@ -24,6 +27,7 @@ class Plan(NamedTuple):
     unread_bases: list[BackupObject]
     expiry: Expiry | None
     merges: list[list[BackupObject]]
+    old_base: BackupObject | None
 
 
 class Upkeep:
@@ -39,6 +43,8 @@ class Upkeep:
         self.unread: Final[set[BackupObject]] = set()
         self.corrupt: Final[set[BackupObject]] = set()
         self._merged: Final[set[BackupObject]] = set()
+        #: A base, and when it was last known to be uploaded, in Unix milliseconds.
+        self._uploaded: tuple[BackupObject | None, int] = (None, 0)
 
     def on_shipped(self, stored: BackupObject) -> None:
         self.unread.add(stored)
@@ -62,9 +68,47 @@ class Upkeep:
             [] if expiry else find_merges(listing, schedule, log.now_ms, self.unread, self._merged)
         )
         bases = [each for each in self.unread if each.is_base]
-        return Plan(is_base_due(listing, schedule, log), bases, expiry, merges)
+        ships_base = is_base_due(listing, schedule, log)
+        old_base = None if ships_base else self._find_old_base(listing, log.now_ms)
+        return Plan(ships_base, bases, expiry, merges, old_base)
+
+    def _find_old_base(self, listing: Listing, now_ms: int) -> BackupObject | None:
+        """Return the newest base, if it may be as old as the retention. The runs after it are younger."""
+        if not listing.own.bases:
+            return None
+        base = listing.own.bases[-1]
+        # Log time that is ahead stands still while the group is down, so only the header can tell then.
+        is_young = now_ms - base.end_ms < 1000 * self._schedule.retention
+        return None if (is_young and not measure_offset(now_ms)) or self._is_recent(base) else base
+
+    def _is_recent(self, base: BackupObject) -> bool:
+        known, uploaded_ms = self._uploaded
+        age_ms = time.time_ns() // 1_000_000 - uploaded_ms
+        return known == base and abs(age_ms) < 1000 * self._schedule.retention
 
     async def run(self, plan: Plan, bucket: Bucket, source: LogSource) -> None:
+        try:
+            await self._tidy(plan, bucket, source)
+        except SnapshotUnavailable:  # The cause may be that the old base has been archived.
+            await self._renew(plan.old_base, bucket, source)
+            raise
+        await self._renew(plan.old_base, bucket, source)
+
+    async def _renew(self, base: BackupObject | None, bucket: Bucket, source: LogSource) -> None:
+        """Ship a base in place of an old one. It deletes nothing: in an idle group, both have one name."""
+        if base is None:
+            return
+        # For that reason too, only the header tells whether a member has renewed it already.
+        with suppress(SnapshotUnavailable, CorruptEntry):
+            self._uploaded = base, (await bucket.read_origin(base)).made_ms
+        if self._is_recent(base) or source.is_purging:
+            return
+        await source.ensure_snapshot(base.after)  # A restore prefers the later snapshot.
+        self.unread.discard(base)  # If it is archived, each attempt to read it ends the upkeep.
+        self.on_shipped(renewed := await source.ship_base(bucket))
+        await self._verify(bucket, [renewed])
+
+    async def _tidy(self, plan: Plan, bucket: Bucket, source: LogSource) -> None:
         if plan.ships_base:
             self.on_shipped(base := await source.ship_base(bucket))
             await self._verify(bucket, [base])

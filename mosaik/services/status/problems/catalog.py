@@ -9,6 +9,7 @@ from mosaik.services.status.problems import (
     cluster,
     idempotency,
     limits,
+    log_time,
     members,
     node,
     resources,
@@ -22,6 +23,7 @@ from mosaik.services.status.reports import Problem
 #: The reference lists them in this order.
 CATALOG: Final = {
     **node.TEXTS,
+    **log_time.TEXTS,
     **store.TEXTS,
     **cluster.TEXTS,
     **members.TEXTS,
@@ -42,6 +44,7 @@ BACKGROUND_PROBLEMS: Final = frozenset(
         *calls.TEXTS,
         *idempotency.TEXTS,
         *limits.TEXTS,
+        *log_time.TEXTS,
         *resources.TEXTS,
         *tasks.TEXTS,
         *access.RENEWALS,
@@ -52,6 +55,10 @@ BACKGROUND_PROBLEMS: Final = frozenset(
         "zone_holds_quorum",
     }
 )
+
+#: The background problems that mosaik 0.13 does not know, and would wait for. Its members and its
+#: operators are not told of them; see `StatusReply.notices` and `GetStatus`.
+NOTICES: Final = frozenset({"backup_split", *log_time.TEXTS})
 
 #: A member that reports one of these does not help the quorum.
 DISABLING: Final = frozenset(

@@ -17,6 +17,7 @@ from mosaik.services.status.problems import (
     cluster,
     idempotency,
     limits,
+    log_time,
     members,
     node,
     resources,
@@ -111,6 +112,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
             yield problem("quorum_at_risk", None, **counts)
         yield from cluster.zone_problems(report)
     yield from limits.limit_problems(each for each in report.limits if each.name not in NODE_LIMITS)
+    yield from log_time.offset_problems(running)
     yield from idempotency.key_problems(running)
     yield from calls.call_problems(running, report)
     yield from tasks.timer_problems(running)

@@ -125,7 +125,7 @@ def member_label(member: MemberReport) -> str:
 def reported_codes(running: RunningGroup, peer: bytes) -> tuple[str, ...]:
     """Return the codes of the problems that a member has lately reported of itself."""
     reply = running.mesh.statuses.recent(peer)
-    return reply.problems if reply is not None else ()
+    return reply.all_problems if reply is not None else ()
 
 
 def is_fenced(running: RunningGroup, peer: bytes) -> bool:

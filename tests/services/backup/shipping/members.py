@@ -31,7 +31,7 @@ class Link(MemorySnapshotStore):
 
     def __init__(self, objects: dict[str, list[bytes]]) -> None:
         self._objects = objects
-        self.is_down = False
+        self.is_down = self.is_read_only = False
         self.puts: list[str] = []
         #: While this is clear, a `put` of a name that ends with ``slow_kind`` waits.
         self.may_put = asyncio.Event()
@@ -48,6 +48,8 @@ class Link(MemorySnapshotStore):
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
         self._require_up()
+        if self.is_read_only:
+            raise SnapshotUnavailable("access is denied")
         self.puts.append(name)
         if name.endswith(self.slow_kind):
             await self.may_put.wait()

@@ -70,7 +70,10 @@ def test_run_that_ends_after_the_base_of_a_purge_stays_until_another_base_is_shi
     assert expired(objects, 100) == expired(objects, 5, erase_index=22) == []
     log = LogFacts(4 * DAY_MS, 40, snapshot=snapshot, purge_index=22)
     assert is_base_due(Listing(CHAIN, objects), DEFAULTS, log)
-    assert expired([*objects, stored(25, 40, 4, is_base=True)], 5, erase_index=22) == [late]
+    assert expired([*objects, stored(25, 40, 4, is_base=True)], 5, erase_index=22) == [
+        late,
+        HISTORY[4],
+    ]
 
 
 def test_merge_takes_finished_periods_and_does_not_cross_a_base() -> None:
@@ -189,7 +192,7 @@ async def test_expiry_reads_the_base_back_and_replaces_a_corrupt_one(members: Me
 async def test_expiry_without_reading_back_loses_the_only_intact_base(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    edits(Upkeep.run, "[plan.expiry.base]", "[]").plant(monkeypatch)
+    edits(Upkeep._tidy, "[plan.expiry.base]", "[]").plant(monkeypatch)
     with pytest.raises(AssertionError, match="only intact base"):
         await expire_with_a_corrupt_base(members)
 

@@ -1,0 +1,51 @@
+"""A member whose clock is far from log time reports that, and writes it into every kind of backup."""
+
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from mosaik import Operator
+from mosaik.cli.cluster.status import _find_obstacle
+from mosaik.errors import NotRetained
+from mosaik.services.backup.bucket.bucket import Bucket
+from mosaik.services.server.operations import GetStatus
+from mosaik.services.status.build import describe_to_peer
+from tests.services.backup.shipping.members import Members, add
+from tests.waiting import until
+
+
+@pytest.mark.parametrize(("seconds", "words"), [(7200, "s ahead of"), (-7200, "s behind")])
+async def test_offset_is_reported_and_recorded(
+    members: Members, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, seconds: int, words: str
+) -> None:
+    (group,) = await members.start()
+    assert not (await group.inspect()).problems
+    clock, bucket = time.time_ns, Bucket(members.links[group])
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time_ns", lambda: clock() - seconds * 10**9)
+        await members.shipped(last := await add(group))
+        report = await GetStatus(knows_notices=True).run(group._running)
+        assert [(it.code, words in it.message) for it in report.problems] == [
+            ("log_time_offset", True)
+        ]
+        assert _find_obstacle(report, 1, 0) is None
+        # Neither an operator nor a member of 0.13 would know the code.
+        assert (await GetStatus().run(group._running)).problems == ()
+        assert describe_to_peer(group._running).problems == ()
+        offsets = [await bucket.read_clock_offset(members.coverage().runs[-1])]
+        members.objects.clear()
+        await until(members.stored)
+        offsets.append(await bucket.read_clock_offset(members.coverage().bases[-1]))
+        assert offsets == pytest.approx([1000 * seconds] * 2, rel=0.01)
+        await group.backup(path := tmp_path / "file.backup")
+
+    async def plan(point: int | datetime) -> None:
+        await Operator.restore(
+            path, "sqlite", data_dir=tmp_path / "new", new_cluster=True, until=point, dry_run=True
+        )
+
+    await plan(last)
+    with pytest.raises(NotRetained, match=f"{words} a host's clock. Name an index"):
+        await plan(datetime.now(UTC))

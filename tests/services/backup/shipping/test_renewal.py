@@ -1,0 +1,77 @@
+"""The base of the newest restore is shipped again before a lifecycle rule can take it away."""
+
+from collections.abc import AsyncGenerator
+
+import pytest
+
+from mosaik.errors import SnapshotUnavailable
+from mosaik.services.backup.shipping.schedule import find_expired
+from tests.planting import edits
+from tests.services.backup.shipping.members import Members, add, problems, snapshot_all
+from tests.waiting import leave_time, until
+
+
+async def stay_idle(members: Members, monkeypatch: pytest.MonkeyPatch) -> None:
+    (group,) = await members.start(retention=2)
+    link, (name,) = members.links[group], members.objects
+    deleted: list[str] = []
+
+    async def delete(name: str) -> None:
+        deleted.append(name)
+
+    monkeypatch.setattr(link, "delete", delete)
+    await until(lambda: deleted or len(link.puts) == 3)
+    assert not deleted, "the only base was deleted"
+    await leave_time(1)
+    assert link.puts == [name] * 3
+
+
+async def test_idle_group_renews_its_base_under_one_name_once_per_retention(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await stay_idle(members, monkeypatch)
+
+
+@pytest.mark.slow
+async def test_expiry_of_every_base_of_a_snapshot_deletes_the_renewed_one(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(find_expired, "it.last < base.last", "it.last <= base.last").plant(monkeypatch)
+    with pytest.raises(AssertionError, match="only base"):
+        await stay_idle(members, monkeypatch)
+
+
+@pytest.mark.slow
+async def test_archived_base_is_replaced_by_one_with_the_later_entries(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (group,) = await members.start(retention=1)
+    link, (archived,) = members.links[group], members.objects
+    get = link.get
+
+    def refuse(name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        if name == archived:
+            raise SnapshotUnavailable("403 InvalidObjectState")
+        return get(name, offset)
+
+    monkeypatch.setattr(link, "get", refuse)
+    last = await add(group)
+    await until(lambda: [each.last for each in members.coverage().bases] == [last])
+    assert await members.read() == [*range(1, last + 1)]
+
+
+@pytest.mark.slow
+async def test_renewal_that_fails_is_a_problem(members: Members) -> None:
+    (group,) = await members.start(retention=1)
+    members.links[group].is_read_only = True
+    await until(lambda: problems(group) == {"backup_failing"})
+
+
+@pytest.mark.slow
+async def test_member_with_an_older_snapshot_takes_one_to_renew_the_base(members: Members) -> None:
+    leader, follower = await members.start(2, retention=1)
+    await snapshot_all([leader], index := await add(leader))
+    await until(lambda: members.coverage().bases[-1].after == index)
+    members.links[leader].is_down = True
+    await members.shipped(last := await add(follower))
+    await until(lambda: members.coverage().bases[-1].after == last)

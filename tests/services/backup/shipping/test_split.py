@@ -1,0 +1,107 @@
+"""Members that do not see the same backup say so, and keep a purge of the backups from being complete."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik.cli.cluster.status import _find_obstacle
+from mosaik.services.backup.service import describe_backup
+from mosaik.services.backup.shipping.shipper import Shipper
+from mosaik.services.purge import backups
+from mosaik.services.purge.progress import report_purge
+from mosaik.services.status.build import describe_to_peer
+from tests.planting import edits
+from tests.services.backup.shipping.members import INTERVAL, AnyGroup, Members, add, problems
+from tests.waiting import leave_time, until
+
+
+async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
+    members: Members,
+) -> None:
+    leader, stray, _ = await members.start(3)
+    members.links[stray]._objects = dict(members.objects)
+    await add(leader)
+    await until(lambda: problems(stray) == {"backup_split"})
+    for group, code in (stray, "backup_split"), (leader, "member_backup_problem"):
+        report = await group.inspect()
+        assert [each.code for each in report.problems] == [code]
+        assert _find_obstacle(report, 3, 0) is None
+    assert describe_to_peer(stray._running).problems == (), "0.13 would call the member unhealthy"
+    members.links[stray]._objects = members.objects
+    await add(leader)
+    await until(lambda: not problems(stray))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["leader is cut off", "bucket is emptied"])
+async def test_follower_that_ships_to_the_common_bucket_reports_no_split(
+    members: Members, fault: str
+) -> None:
+    leader, follower = await members.start(2)
+    await members.shipped(last := await add(leader))
+    await until(
+        lambda: (it := describe_to_peer(follower._running).backup) and it.last_index >= last
+    )
+    members.links[leader].is_down = True
+    if fault == "bucket is emptied":
+        members.objects.clear()
+    await members.shipped(await add(leader))
+    assert "backup_split" not in problems(follower)
+
+
+def has_erased(group: AnyGroup) -> bool:
+    return bool(describe_backup(group._running).erased_index)
+
+
+async def purge_beside_a_stray_copy(members: Members, *, is_reachable: bool) -> None:
+    leader, stray, other = await members.start(3)
+    link = members.links[stray]
+    link._objects, link.is_read_only = {}, True
+    await leave_time(24 * INTERVAL)  # Its last listing is then empty.
+    link._objects, link.is_down = dict(members.objects), not is_reachable
+    await leader.purge(backups=True)
+    if stray.is_leader:
+        await stray.transfer_leadership()
+    await until(lambda: has_erased(leader) and has_erased(other))
+    await leave_time(1)
+    report = await report_purge(leader._running)
+    assert not report.is_complete, "the stray copy was overlooked"
+    assert "may STILL hold erased values" in report.obstacles[0]
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_purge_is_incomplete_while_another_member_may_see_older_objects(
+    members: Members, is_reachable: bool
+) -> None:
+    await purge_beside_a_stray_copy(members, is_reachable=is_reachable)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("function", "check", "is_reachable"),
+    [
+        (Shipper.describe_to_peer, "listing.before(index)", True),
+        (Shipper.describe_to_peer, "self._progress.pruned_at_listing < index", False),
+        (backups.report_backup, "not _has_erased(running, each, state.index)", True),
+    ],
+    ids=["older objects", "stale listing", "other members"],
+)
+async def test_purge_without_a_check_overlooks_a_copy(
+    members: Members, monkeypatch: pytest.MonkeyPatch, function: Any, check: str, is_reachable: bool
+) -> None:
+    edits(function, check, "False").plant(monkeypatch)
+    with pytest.raises(AssertionError, match="overlooked"):
+        await purge_beside_a_stray_copy(members, is_reachable=is_reachable)
+
+
+@pytest.mark.slow
+async def test_purge_names_a_member_that_cannot_confirm_the_deletion(members: Members) -> None:
+    leader, old, _ = await members.start(3)
+    assert (await leader.purge(backups=True)).is_complete
+    old._running.mesh.statuses.describe = lambda: replace(
+        describe_to_peer(old._running), backup=None
+    )
+    (obstacle,) = (await report_purge(leader._running)).obstacles
+    assert "only after an upgrade" in obstacle
