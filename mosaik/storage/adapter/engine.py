@@ -44,16 +44,15 @@ from mosaik.errors import (
     CorruptEntry,
     StorageFull,
     StorageLocked,
-    StorageUnavailable,
 )
 from mosaik.storage.adapter.commands import CommandSource
-from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
+from mosaik.storage.adapter.self_test import run_self_test
+from mosaik.storage.adapter.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.framework.format.metadata import MetadataCodec
 from mosaik.storage.framework.format.segments import segment_of_entry, split_segment
 from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of
-from mosaik.storage.transient import is_transient
 
 #: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
@@ -68,8 +67,6 @@ _MAX_READ: Final = 4096
 #: A claim waits this many seconds, plus a multiple of the time that it took to write, for competing claims.
 _CLAIM_DELAY: Final = 0.02
 _CLAIM_WRITES: Final = 5
-#: The self-test uses the indexes that follow this one. They need 63 bits, and no log has them.
-_TEST_START: Final = (1 << 63) - 16
 
 
 class _Log(msgspec.Struct, frozen=True, array_like=True):
@@ -195,7 +192,7 @@ class StorageEngine(CommandSource):
 
     def commit(self, changes: Sequence[Change]) -> None:
         if not self._logs:
-            self._test_new_store()
+            self._start_new_store()
         builder = _BatchBuilder(self._logs, self._url)
         for change in changes:
             builder.apply(change)
@@ -235,65 +232,20 @@ class StorageEngine(CommandSource):
     def _next_state(self) -> _State:
         return replace(self._state, epoch=self._epoch, revision=self._state.revision + 1)
 
-    def _test_new_store(self) -> None:
-        """Write, replace, read and delete a few entries. A crash during the test leaves a usable store.
-
-        A store that forgets to commit, or reads one entry too few, would otherwise look like a disk
-        that loses data, and only after commands were acknowledged.
-        """
-        store = self._store
-        if store.read(1, 1):
+    def _start_new_store(self) -> None:
+        if self._store.read(1, 1):
             raise CorruptEntry(0, "the store holds entries, but no state record", url=self._url)
         self._claim()
+        run_self_test(self._store, self._write_test_batch, durable=self._durable)
 
-        def next_state() -> bytes:
-            self._state = self._next_state()
-            return _codec.encode(self._state)
-
-        def require(condition: bool, rule: str) -> None:
-            if not condition:
-                raise StorageUnavailable(
-                    f"{store.name} failed the self-test of a new store: {rule}", url=store.url
-                )
-
-        data = bytes(range(256))
-        a, b, c, d = range(_TEST_START + 1, _TEST_START + 5)
-        state = next_state()
-        entries = [(index, data) for index in (a, b, c, d)]
-        hint = (
-            f"The self-test uses the indexes {a} to {d}; check that neither the driver nor the "
-            "column turns them into floats or 32-bit integers"
-        )
-        try:
-            store.write(Batch(delete=[(a, d)], entries=entries, state=state))
-            found = store.read(b, c)
-        except StoreMethodError as error:
-            if isinstance(error.__cause__, OSError) or is_transient(error):
-                raise
-            raise StoreMethodError(f"{error}. {hint}") from error.__cause__
-        require(store.state() == state, "state() must return the state of the last batch")
-        require(
-            found == {b: data, c: data},
-            "read(first, last) must return the entries written from first to last, both included, "
-            f"but read({b}, {c}) gave the indexes {list(found)[:4]}. {hint}",
-        )
-        state = next_state()
-        store.write(Batch(delete=[(a, a), (c, d)], entries=[(b, b"b"), (c, b"c")], state=state))
-        expected = {b: b"b", c: b"c"}
-        require(store.state() == state, "write(batch) must replace the state record")
-        require(
-            store.read(a, d) == expected,
-            "write(batch) must first delete each range, both ends included, and then store each entry, "
-            "replacing an entry with the same index",
-        )
-        if self._durable:
-            store.reopen()
-            require(
-                store.state() == state and store.read(a, d) == expected,
-                "a batch was gone after close() and open(). write(batch) must commit, and open() must keep "
-                "existing data; a store that keeps nothing sets durable = False",
-            )
-        store.write(Batch(delete=[(a, d)], state=next_state()))
+    def _write_test_batch(
+        self, delete: Sequence[tuple[int, int]], entries: Sequence[tuple[int, bytes]]
+    ) -> bytes:
+        """Write one batch of the self-test, and return its state record."""
+        self._state = self._next_state()
+        state = _codec.encode(self._state)
+        self._store.write(Batch(delete=delete, entries=entries, state=state))
+        return state
 
 
 class RemoteStorageEngine(StorageEngine):
