@@ -6,10 +6,10 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from enum import IntEnum
-from threading import Thread
+from threading import Thread, current_thread, get_ident, main_thread
 from typing import Any, Final
 
 from mosaik._system.prctl import PARENT_DEATH_SIGNAL, prctl
@@ -50,6 +50,23 @@ else:
 
     def send_signal(pid: int, signum: int) -> None:
         os.kill(pid, signum)
+
+
+@contextmanager
+def interruptible(handler: Callable[[], None]) -> Generator[Callable[[], None]]:
+    """Yield a function with which another thread makes this one run ``handler``, even while it waits.
+
+    The function does nothing on Windows, or if this is not the main thread.
+    """
+    if sys.platform != "win32" and current_thread() is main_thread():
+        thread = get_ident()
+        previous = signal.signal(signal.SIGUSR1, lambda _number, _frame: handler())
+        try:
+            yield lambda: signal.pthread_kill(thread, signal.SIGUSR1)
+        finally:
+            signal.signal(signal.SIGUSR1, previous or signal.SIG_DFL)
+    else:
+        yield lambda: None
 
 
 async def start_process(

@@ -76,7 +76,7 @@ from mosaik.replica.log.earlier_cluster import (
     search_in_turn,
     search_snapshots,
 )
-from mosaik.replica.log.open import OpenedLog, open_corrupt_log, open_log
+from mosaik.replica.log.open import OpenedLog, open_corrupt_log, open_log, reporting_stall
 from mosaik.replica.log.repair import discard_covered, repair
 from mosaik.replica.log.repair_fetch import RepairFetcher, has_intact_log
 from mosaik.replica.log.shared_server import watch_shared_server
@@ -382,9 +382,10 @@ class RunningGroup:
     async def _serve_once(self) -> None:
         """Open the log and serve until asked to stop. A `StorageError` means that the store failed."""
         config = self.config
-        opened = await open_log(
-            self.storage, config, self.node, self.machine, self._last_log, self._corruption
-        )
+        with reporting_stall(config):
+            opened = await open_log(
+                self.storage, config, self.node, self.machine, self._last_log, self._corruption
+            )
         self._last_log = opened.storage
         try:
             if not self._served:

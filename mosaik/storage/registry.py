@@ -39,6 +39,7 @@ from mosaik.storage.options import read_options
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SERVERS, normalize
+from mosaik.storage.stacks import with_origin
 from mosaik.storage.url import StorageURL
 
 _REINSTALL: Final = ". The package metadata is of another release; install mosaik-raft again"
@@ -54,6 +55,8 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
         importable: The backend and its drivers can be imported.
         declares: The capabilities that it declares with its default options, or none if it cannot
             be loaded. They are not verified here; ``mosaik storage check`` tests them.
+        assumed: Those of ``declares`` that are only the default for a durable `Storage`, because the
+            class does not set ``capabilities``.
         delegates: Each URL names a `Storage` class, which declares its own capabilities.
         wraps: It wraps another backend, as in ``scheme+sqlite:///path``.
         remote: It connects to a server, so it needs a full URL.
@@ -65,6 +68,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     version: str
     importable: bool
     declares: tuple[str, ...] = ()
+    assumed: tuple[str, ...] = ()
     delegates: bool = False
     wraps: bool = False
     remote: bool = False
@@ -292,7 +296,7 @@ def _load(point: EntryPoint) -> Plugin[Any]:
         remedy = _REINSTALL if is_stale(point) else ""
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
-            f"{error}{remedy}"
+            f"{with_origin(error)}{remedy}"
         ) from error
     if not isinstance(plugin, Plugin):
         raise StorageUnavailable(
@@ -321,12 +325,14 @@ def _source(point: EntryPoint) -> str:
 def _describe(point: EntryPoint) -> Backend:
     problem = ""
     declares: tuple[str, ...] = ()
+    assumed: tuple[str, ...] = ()
     delegates = wraps = remote = False
     try:
         plugin = _load(point)
         wraps, remote = plugin.wraps, plugin.remote
         delegates = plugin.delegates
         declares = tuple(sorted(plugin.capabilities))
+        assumed = tuple(sorted(plugin.assumed))
         missing = [name for name in plugin.drivers if not _is_importable(name)]
         if missing:
             hint = driver_remedy(plugin.scheme, plugin.install)
@@ -339,6 +345,7 @@ def _describe(point: EntryPoint) -> Backend:
         version=point.dist.version if point.dist is not None else "",
         importable=not problem,
         declares=declares,
+        assumed=assumed,
         delegates=delegates,
         wraps=wraps,
         remote=remote,

@@ -22,7 +22,10 @@ def list_(as_json: bool) -> None:
     rows = [("SCHEME", "PACKAGE", "VERSION", "AVAILABLE", "CAPABILITIES")]
     for backend in backends:
         available = "yes" if backend.importable else "no"
-        capabilities = ", ".join(backend.declares) or "none"
+        declared = [each for each in backend.declares if each not in backend.assumed]
+        capabilities = ", ".join(declared) or "none"
+        if backend.assumed:
+            capabilities += f"; assumed: {', '.join(backend.assumed)}"
         if backend.wraps or backend.delegates:
             capabilities = (
                 "(those of the wrapped backend)"
@@ -36,4 +39,6 @@ def list_(as_json: bool) -> None:
     for backend in backends:
         if backend.problem:
             click.echo(f"{backend.scheme}: {backend.problem}")
+    if any(backend.assumed for backend in backends):
+        click.echo("Capabilities are assumed for a durable class that does not set `capabilities`.")
     click.echo("Backends declare their capabilities. `mosaik storage check SCHEME` tests them.")

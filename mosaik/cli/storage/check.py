@@ -217,7 +217,8 @@ def _explanations(card: ReportCard) -> Generator[str]:
 
 
 def _indented(text: str) -> list[str]:
-    return [f"  {line}" for line in textwrap.wrap(text, _WIDTH - 2, break_on_hyphens=False)]
+    lines = textwrap.wrap(text, _WIDTH - 2, break_on_hyphens=False, break_long_words=False)
+    return [f"  {line}" for line in lines]
 
 
 def _lines(card: ReportCard) -> Generator[str]:

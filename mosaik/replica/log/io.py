@@ -22,6 +22,7 @@ from mosaik.errors import CorruptEntry, StorageError, StorageFull
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.replica.telemetry.activity import Activity
+from mosaik.storage.stacks import running_calls
 
 WriteOutcome = StorageError | None
 
@@ -192,6 +193,8 @@ class LogIO:
     def _set_blocked(self, blocker: str, reason: str) -> None:
         if not self.write_error:
             detail = f"{reason}; waiting until the store accepts writes again"
+            if blocker == "store_stalled":
+                detail += running_calls()
             self._activity.record(blocker, "writes are blocked", logging.ERROR, detail=detail)
         self.blocker = blocker
         self.write_error = f"this node's store cannot be written: {reason}"

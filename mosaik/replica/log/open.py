@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -44,6 +44,7 @@ from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
 from mosaik.storage.framework.catalog import rolled_back_error
 from mosaik.storage.framework.state import log_id_of
 from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.stacks import running_calls
 from mosaik.storage.url import is_memory_url
 
 T = TypeVar("T")
@@ -53,6 +54,8 @@ _logger = logging.getLogger("mosaik.groups")
 #: Limits on the most recent entries that the core starts with in memory.
 _NEWEST_BYTES: Final = 256 * 1024
 _NEWEST_ENTRIES: Final = 1024
+#: Seconds after which a log that is still being opened is reported with the store's stack.
+_OPEN_STALL_TIMEOUT: Final = 10.0
 
 
 _locks: Final[WeakValueDictionary[tuple[int, int, str], asyncio.Lock]] = WeakValueDictionary()
@@ -330,6 +333,25 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
             return check.open(chosen) if check else open_unrecorded(chosen, peer=node.peer)
 
     return await Writer.open(open_store, f"{node.peer} {chosen}")
+
+
+@contextmanager
+def reporting_stall(config: GroupConfig) -> Generator[None]:
+    """Log where a plugin's code is, at doubling intervals, while the block opens the log."""
+    loop = asyncio.get_running_loop()
+
+    def report(seconds: float) -> None:
+        nonlocal timer
+        timer = loop.call_later(seconds, report, 2 * seconds)
+        if stacks := running_calls():
+            message = "%s: the store has not opened the log after %g s; still waiting%s"
+            _logger.warning(message, config, seconds, stacks)
+
+    timer = loop.call_later(_OPEN_STALL_TIMEOUT, report, _OPEN_STALL_TIMEOUT)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 async def open_corrupt_log(

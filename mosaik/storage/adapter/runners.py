@@ -13,6 +13,8 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, Final, NamedTuple
 
+from mosaik.storage.stacks import store_tasks
+
 _logger = logging.getLogger(__name__)
 
 #: Seconds that a closed store's remaining tasks have to end, once they are cancelled.
@@ -57,7 +59,6 @@ class LoopRunner:
         self._loop = asyncio.SelectorEventLoop()
         # An interrupted caller leaves its call running, and the next one must not overlap with it.
         self._turn = asyncio.Lock()
-        self._task: asyncio.Task[Any] | None = None
         self._stopped = self._loop.create_future()
         self._thread = Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
@@ -78,12 +79,16 @@ class LoopRunner:
             )
 
     async def _await(self, call: Call) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        store_tasks.add(task)  # This also keeps it alive: the loop has only a weak reference.
         try:
             async with self._turn:
-                self._task = asyncio.current_task()  # The loop has only a weak reference.
                 call.result.set_result(call.consume(await call.method()))
         except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
             call.result.set_exception(error)
+        finally:
+            store_tasks.discard(task)
 
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop):

@@ -9,13 +9,13 @@ import asyncio
 import inspect
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from traceback import extract_tb
 from typing import Any, Final, TypeVar
 
 from mosaik._util.urls import mask_urls_in
 from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.storage.adapter import runners
 from mosaik.storage.protocol import AnyStorage, Batch, is_async
+from mosaik.storage.stacks import origin_of
 
 T = TypeVar("T")
 
@@ -98,7 +98,7 @@ class StoreThread:
             return result.result()
         if isinstance(error, MosaikError):
             raise error
-        message = f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
+        message = f"{self.name}.{method}() raised {type(error).__name__}{origin_of(error)}: {error}"
         raise StoreMethodError(mask_urls_in(message)) from error
 
 
@@ -124,10 +124,3 @@ def _pairs(rows: Iterable[tuple[int, object]]) -> list[tuple[int, object]]:
             ) from error
         pairs.append((index, data))
     return pairs
-
-
-def _location(error: BaseException) -> str:
-    """Return the file and line in the store's method that raised, or an empty string if there is none."""
-    own = (__file__, runners.__file__)
-    frames = [each for each in extract_tb(error.__traceback__) if each.filename not in own]
-    return f" at {frames[0].filename}:{frames[0].lineno}" if frames else ""

@@ -28,7 +28,6 @@ from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.fs import make_directory
 from mosaik._system.paths import to_url_path
 from mosaik._system.syncs import sync_directory
-from mosaik._util.urls import mask_urls_in
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.storage.engine import INTERRUPTS, Engine, HasEpoch, Layout, Probe, SavesCopy
@@ -44,6 +43,7 @@ from mosaik.storage.framework.ownership import claim
 from mosaik.storage.framework.rollback import claim_remote_store
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.location import location_of
+from mosaik.storage.stacks import with_origin
 from mosaik.storage.url import StorageURL
 
 #: The lock files of the stores that were open when this process was forked. Engines keep
@@ -322,7 +322,7 @@ def translate_open_errors(url: str) -> Generator[None]:
             raise StorageFull("no space to open the store", url=url) from error
         if isinstance(error, PermissionError) and error.filename is not None:
             raise unavailable(f"{error.filename}: {error.strerror}", url) from error
-        raise unavailable(f"the store cannot be opened: {mask_urls_in(str(error))}", url) from error
+        raise unavailable(f"the store cannot be opened: {with_origin(error)}", url) from error
 
 
 def make_store_directory(path: Path) -> None:

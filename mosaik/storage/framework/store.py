@@ -85,6 +85,7 @@ from mosaik.storage.framework.repair import pruned_state
 from mosaik.storage.framework.siblings import HasSiblings, SiblingLog, sibling_logs, sibling_peers
 from mosaik.storage.framework.state import LogSlot
 from mosaik.storage.framework.verify import verify
+from mosaik.storage.stacks import with_origin
 
 C = TypeVar("C")
 
@@ -718,7 +719,9 @@ class EngineStore:
         except (MosaikError, *INTERRUPTS):
             raise
         except BaseException as error:  # A driver may raise anything.
-            raise StorageUnavailable(f"reading failed: {error}", url=self.url) from error
+            raise StorageUnavailable(
+                f"reading failed: {with_origin(error)}", url=self.url
+            ) from error
 
     def transact(self, engine: Engine, changes: list[Change]) -> None:
         """Commit changes as one transaction. Any failure but `StorageFull` poisons the store."""
@@ -814,8 +817,10 @@ class EngineStore:
                 "again to see what it holds",
                 url=self.url,
             )
+        assert self._poison is not None
         return StoragePoisoned(
-            "a write or sync failed, so what the disk holds is unknown; open the store again",
+            "a write or sync failed, so what the disk holds is unknown; open the store again. "
+            f"The failure: {with_origin(self._poison)}",
             url=self.url,
         )
 
@@ -840,7 +845,9 @@ class EngineStore:
         except (MosaikError, *INTERRUPTS):
             raise
         except BaseException as error:  # A driver may raise anything.
-            raise StorageUnavailable(f"closing failed: {error}", url=self.url) from error
+            raise StorageUnavailable(
+                f"closing failed: {with_origin(error)}", url=self.url
+            ) from error
 
     def _release(self) -> None:
         engine, self._engine = self._engine, None

@@ -13,6 +13,7 @@ from mosaik._util.urls import mask_url
 from mosaik.errors import ConfigError
 from mosaik.storage import AsyncStorage, Description, Storage, Store
 from mosaik.storage.adapter.plugin import class_url
+from mosaik.testing.storage.hangs import ending_hangs
 from mosaik.testing.storage.worker.launcher import Launcher, Place
 
 #: The peer id with which the kit opens stores.
@@ -106,7 +107,7 @@ class BackendUnderTest:
         with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:
             directory = Path(scratch).resolve()
             try:
-                with closing(self.open(directory)) as store:
+                with ending_hangs(), closing(self.open(directory)) as store:
                     return store.describe()
             finally:
                 self.remove(directory)

@@ -31,6 +31,11 @@ def _has_free_space(path: Path) -> bool:
     return os.access(path, os.W_OK) and space.free > _MIN_FREE_BYTES
 
 
+def has_own_files(backend: BackendUnderTest, directory: Path) -> bool:
+    """Return True if the store for a directory has local files besides mosaik's lock and watermark."""
+    return any(path.suffix not in {".lock", ".watermark"} for path in backend.files(directory))
+
+
 class RuleContext:
     """The argument of a rule's check function, which provides temporary stores and processes.
 
@@ -143,7 +148,7 @@ class RuleContext:
 
     def require_files(self, directory: Path, error: type[NotVerifiable] = NotApplicable) -> None:
         """Raise `error` if the store for a directory, which must have been created, has no files."""
-        if not self.backend.files(directory):
+        if not has_own_files(self.backend, directory):
             raise error(
                 "the store has no local files, and the kit traces a server only if it runs it with --server"
             )

@@ -10,12 +10,16 @@ import msgspec
 from mosaik.storage import Description
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.context import RuleContext
-from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
+from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, describe_error
+from mosaik.testing.storage.hangs import StoreHung, ending_hangs
 from mosaik.testing.storage.registry import Guarantee, Rule
 from mosaik.testing.storage.rulebook import rules
+from mosaik.testing.storage.worker.client import WorkerTimeout
 
 #: The `detail` of a rule that the caller did not select.
 NOT_SELECTED: Final = "the rule was not selected"
+#: The beginnings of the `detail` of a rule in which the store hung.
+_HANGS: Final = (StoreHung.__name__, WorkerTimeout.__name__)
 
 
 class RuleOutcome(StrEnum):
@@ -166,7 +170,7 @@ def run_rule(
     started = time.monotonic()
     outcome, detail, crash_states = RuleOutcome.PASSED, "", 0
     try:
-        with RuleContext(backend, seed=seed, thorough=thorough) as context:
+        with ending_hangs(), RuleContext(backend, seed=seed, thorough=thorough) as context:
             try:
                 rule.check(context)
             finally:
@@ -178,12 +182,7 @@ def run_rule(
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001  # some drivers' errors are not an Exception
-        # The MODEL rules list the failing steps in the notes.
-        notes: list[str] = getattr(error, "__notes__", [])
-        outcome, detail = (
-            RuleOutcome.FAILED,
-            "\n".join([f"{type(error).__name__}: {error}", *notes]),
-        )
+        outcome, detail = RuleOutcome.FAILED, describe_error(error)
     seconds = time.monotonic() - started
     return RuleResult(
         rule.id, rule.statement, rule.guarantee, outcome, detail, round(seconds, 3), crash_states
@@ -214,14 +213,18 @@ def check_backend(
     """
     description = backend.describe()
     results: list[RuleResult] = []
+    hang = ""
     for each in rules():
-        if only is not None and each not in only:
+        reason = hang if only is None or each in only else NOT_SELECTED
+        if reason:
             skipped = RuleOutcome.NOT_VERIFIED
-            results.append(
-                RuleResult(each.id, each.statement, each.guarantee, skipped, NOT_SELECTED)
-            )
+            results.append(RuleResult(each.id, each.statement, each.guarantee, skipped, reason))
             continue
-        results.append(run_rule(each, backend, seed=seed, thorough=thorough))
+        result = run_rule(each, backend, seed=seed, thorough=thorough)
+        results.append(result)
+        # The card has failed already, and each further rule might wait as long.
+        if each.guarantee is Guarantee.FUNCTIONAL and result.detail.startswith(_HANGS):
+            hang = f"the rule was not run, because the store hung in {each.id}"
         if progress is not None:
             progress()
     claims, waived = claims_of(description), frozenset(map(Guarantee, waive))

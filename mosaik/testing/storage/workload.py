@@ -27,7 +27,7 @@ from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_identity
-from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.errors import RuleViolation, describe_error
 
 #: The names of the workload's logs.
 LOG_NAMES: Final = ("a", "b")
@@ -349,11 +349,11 @@ def observe(open_: Callable[[], Store], workload: Workload, limit: int) -> Obser
         logs = [store.log(make_identity(name)) for name in LOG_NAMES]
         views = tuple(read_view(log) for log in logs)
     except StorageError as error:
-        return Observation("refused", detail=f"{type(error).__name__}: {error}")
+        return Observation("refused", detail=describe_error(error))
     except InconsistentLog as error:
         return Observation("different", detail=str(error))
     except BaseException as error:  # noqa: BLE001  # reported to the rule
-        return Observation("untyped", detail=f"{type(error).__name__}: {error}")
+        return Observation("untyped", detail=describe_error(error))
     store_ids = tuple(log.hard_state.store.hex() for log in logs)
     step = _last_matching_step(
         workload, limit, lambda state: all(map(_matches, logs, views, state))

@@ -12,11 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
 from examples.journal import Journal
 from mosaik._system.paths import to_url_path
 from mosaik._system.prctl import IS_LINUX
+from mosaik.cli.storage.backends import list_
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -485,6 +487,7 @@ def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (info / "entry_points.txt").write_text(
         "[mosaik.storage]\njournal = examples.journal:Journal\n"
         f"configured = {__name__}:Configured\nincomplete = {__name__}:Incomplete\n"
+        f"plain = {DictStore.__module__}:DictStore\n"
     )
     monkeypatch.syspath_prepend(str(info.parent))  # pyright: ignore[reportUnknownMemberType]
 
@@ -525,6 +528,13 @@ def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
     backends = {each.scheme: each for each in list_backends()}
     assert set(backends["journal"].declares) == (set(Capability) if IS_LINUX else WITH_PLAIN_SYNC)
     assert "lacks the methods state(), close()" in backends["incomplete"].problem
+
+
+@pytest.mark.usefixtures("entry_points")
+def test_list_marks_capabilities_that_a_class_does_not_set_as_assumed() -> None:
+    rows = {line.split()[0]: line for line in CliRunner().invoke(list_).output.splitlines()}
+    assert "kill-safe; assumed: corruption-detecting" in rows["plain"]
+    assert "assumed" not in rows["journal"] + rows["sqlite"]
 
 
 @pytest.mark.parametrize(

@@ -138,7 +138,7 @@ KILLED_SERVER = "KILL-04"
 
 #: Further rules that must also catch a mutant.
 ALSO_CAUGHT_BY = (
-    ("half-commits", "BATCH-05", "and 12 with two logs"),
+    ("half-commits", "BATCH-05", "1 with one log and 2 with two logs"),
     ("half-commits", "KILL-01", "observed a state that matches no step: a:"),
     ("cuts-last", "MODEL-01", "it is missing"),
     ("cuts-last", "LOG-07", "it is missing"),

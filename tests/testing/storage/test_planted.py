@@ -13,6 +13,7 @@ from mosaik.testing.storage import (
     rules,
     run_rule,
 )
+from mosaik.testing.storage.rulebook import space
 from tests.storage.stores import require
 from tests.testing.storage import test_unsafe_stores
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
@@ -52,6 +53,7 @@ def test_planted_bug_fails_intended_rule(bug: StorageBug, monkeypatch: pytest.Mo
     rule = RULES[bug.rule]
     backend = backend_for(rule)
     bug.plant(monkeypatch)
+    monkeypatch.setattr(space, "HANG_TIMEOUT", 0.5)  # The space will not come back.
     result = run_rule(rule, backend)
     skip_without_root(result)
     assert result.outcome is RuleOutcome.FAILED

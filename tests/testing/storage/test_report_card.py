@@ -130,7 +130,9 @@ def test_error_that_is_not_an_exception_fails_the_rule() -> None:
         raise DriverError("disk error")
 
     result = run_rule(Rule("LOG-99", "A statement.", Guarantee.FUNCTIONAL, check), Memory.backend)
-    assert (result.outcome, result.detail) == (FAILED, "DriverError: disk error")
+    line = f"{__file__}:{check.__code__.co_firstlineno + 1}"
+    assert result.outcome is FAILED
+    assert result.detail == f"DriverError: disk error\n  at {line} in check"
 
 
 @pytest.mark.parametrize(

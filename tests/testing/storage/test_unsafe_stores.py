@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from mosaik.testing.storage import BackendUnderTest, RuleOutcome, RuleResult, rules, run_rule
-from mosaik.testing.storage.rulebook import kill
+from mosaik.testing.storage.rulebook import kill, space
 from mosaik.testing.storage.worker.client import _servers, start_worker
 from tests.testing.storage import unsafe_stores as stores
 from tests.testing.storage.test_mutants import skip_without_strace
@@ -22,7 +22,10 @@ pytestmark = pytest.mark.slow
 CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
     stores.SpillsToFiles: ("POWER-05", r"Missing: fsync of the file {dir}/store/\w+\.val"),
     stores.HasValueLog: ("POWER-05", r"Missing: fsync of the file {dir}/store/values$"),
-    stores.SpillsToNewDirectory: ("POWER-05", r"mkdir\(blobs\).*\n.* directory {dir}/store$"),
+    stores.SpillsToNewDirectory: (
+        "POWER-05",
+        r"mkdir\(blobs\).*\n(  at .*\n)+.* directory {dir}/store$",
+    ),
     stores.SplitsLongBatches: (
         "POWER-05",
         r"step 2 was acknowledged, but .*\n.* file {dir}/store/log$",
@@ -61,7 +64,10 @@ def run(store: type, id_: str) -> RuleResult:
 
 
 @pytest.mark.parametrize("store", CAUGHT_BY, ids=lambda store: store.__name__)
-def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
+def test_unsafe_store_fails_intended_rule(
+    store: type[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(space, "HANG_TIMEOUT", 0.5)  # The space will not come back.
     id_, pattern = CAUGHT_BY[store]
     result = run(store, id_)
     assert result.outcome is RuleOutcome.FAILED, result.detail

@@ -38,7 +38,8 @@ from mosaik.primitives.hard_state import LogId
 #: The version of the watermark's own format.
 FORMAT: Final = 1
 #: The maximum number of seconds by which a mark lags behind the acknowledgements.
-MAX_LAG: Final = 1.0
+#: The conformance kit's workers turn this timer off.
+MAX_LAG = 1.0
 SLOT_SIZE: Final = 128
 #: The maximum number of logs in one store. It bounds the size of the file, which is read at every
 #: open.

@@ -10,8 +10,6 @@ from mosaik.testing.storage.harness.disk import FileTree
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerProcess, WorkerTimeout
 from mosaik.testing.storage.workload import Observation
 
-#: Seconds for opening and reading a small store before the worker is considered hung.
-_READ_TIMEOUT: Final = 10.0
 #: The maximum size of a store whose files the kit copies repeatedly.
 _MAX_STORE_BYTES: Final = 128 << 20
 
@@ -85,9 +83,7 @@ class Reopener:
         if self._worker is None:
             self._worker = self._context.start_worker()
         try:
-            observation = self._worker.read(
-                self._seed, self._limit, self._directory, timeout=_READ_TIMEOUT
-            )
+            observation = self._worker.read(self._seed, self._limit, self._directory)
         except WorkerDied as error:
             observation = Observation("crashed", detail=str(error))
         except WorkerTimeout as error:

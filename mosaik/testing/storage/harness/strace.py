@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik.testing.storage.errors import NotVerifiable
+from mosaik.testing.storage.hangs import HANG_TIMEOUT
 from mosaik.testing.storage.worker import require_linux
 from mosaik.testing.storage.worker.client import WorkerProcess
 
@@ -40,8 +41,6 @@ _TRACED: Final = (
 _MAX_RECORDED_BYTES: Final = 32 * 1024 * 1024
 #: Enough for a worker's replies.
 _MAX_REPLY_BYTES: Final = 256
-#: Seconds for the check that strace works.
-_PROBE_TIMEOUT: Final = 10
 
 _LINE: Final = re.compile(r"(\d+) +(\w+)\((.*)\) += (0x[0-9a-f]+|-?\d+|\?)(.*)")
 _BEGUN: Final = re.compile(r"(\d+) +(\w+)\((.*) <unfinished \.\.\.>")
@@ -116,7 +115,7 @@ class Syscall(NamedTuple):
     def reply(self) -> str:
         """The worker's reply that this call sends, or an empty string."""
         is_reply = self.name == "sendto" and self.result >= 0 and "MSG_EOR" in self.flags
-        return self.strings[0].decode() if is_reply else ""
+        return self.strings[0].decode(errors="replace") if is_reply else ""
 
     def __str__(self) -> str:
         if self.name.startswith(_PATH_CALLS):
@@ -160,7 +159,7 @@ def _unavailable_reason() -> str:
         capture_output=True,
         text=True,
         check=False,
-        timeout=_PROBE_TIMEOUT,
+        timeout=HANG_TIMEOUT,
     )
     return f"processes cannot be traced here: {done.stderr.strip()}" if done.returncode else ""
 

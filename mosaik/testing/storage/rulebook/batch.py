@@ -60,10 +60,7 @@ def shared_sync(context: RuleContext) -> None:
     except NotVerifiable as reason:
         raise NotApplicable(str(reason)) from reason
     shares = Capability.SHARED_SYNC in context.backend.describe().capabilities
-    reported = (
-        f"{_COUNTED_COMMITS} commits made {syncs[1]} syncs with one log and {syncs[2]} with "
-        "two logs"
-    )
+    reported = f"the syncs of a commit are {syncs[1]} with one log and {syncs[2]} with two logs"
     if shares and syncs[2] > syncs[1]:
         raise RuleViolation(f"the backend declares shared-sync, but {reported}")
     if not shares and syncs[1] and syncs[2] <= syncs[1]:
@@ -71,7 +68,10 @@ def shared_sync(context: RuleContext) -> None:
 
 
 def _count_syncs(context: RuleContext) -> dict[int, int]:
-    """Return the number of syncs for a fixed number of commits, by the number of logs per commit."""
+    """Return the fewest syncs of a commit, by its number of logs.
+
+    Any others belong to occasional work, such as a checkpoint that follows a timer.
+    """
     directory = context.make_fast_directory("sync")
     worker = context.open_in_worker(directory)
     context.require_files(directory, NotVerifiable)
@@ -79,6 +79,13 @@ def _count_syncs(context: RuleContext) -> dict[int, int]:
     syncs: dict[int, int] = {}
     for logs in (1, 2):
         with trace_syscalls(worker) as calls:
-            worker.call("append", context.seed, logs, _COUNTED_COMMITS)
-        syncs[logs] = sum(call.name in SYNCS for call in calls)
+            for _ in range(_COUNTED_COMMITS):
+                worker.call("append", context.seed, logs)
+        counts = [0]
+        for call in calls:
+            if call.name in SYNCS:
+                counts[-1] += 1
+            elif call.reply == "appended":
+                counts.append(0)
+        syncs[logs] = min(counts[:-1])
     return syncs

@@ -10,7 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.context import RuleContext, has_own_files
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.corruption import (
     LAST_STEP,
@@ -126,7 +126,7 @@ def corrupt_server(context: RuleContext) -> None:
     for number in range(_SERVER_TRIALS):
         directory = context.make_directory(f"server{number}")
         worker = context.open_in_worker(directory)
-        if context.backend.files(directory):
+        if has_own_files(context.backend, directory):
             raise NotApplicable("the store has local files, which the other CORR rules cover")
         worker.run(SEED, 1, LAST_STEP)
         worker.call("idle")

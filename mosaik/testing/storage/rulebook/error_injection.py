@@ -43,6 +43,10 @@ _LARGE_COMMIT_BYTES: Final = 5 << 20
 _FIRST_CALLS: Final = 2
 
 
+class NoSuchCall(NotApplicable):
+    """Only mosaik's watermark makes the calls that a rule fails, so passing says nothing of the store."""
+
+
 class FaultedCommit(NamedTuple):
     """A commit into which a fault was injected, with the worker's `ack` or `failed` reply.
 
@@ -105,6 +109,7 @@ def inject_faults(
     The system calls ``names`` fail with ``error``, an effect of `Fault`. With ``large``, a large commit
     comes first, to trigger the engine's deferred work.
     """
+    has_hit_store = False
     for fault in _list_faults(context, names, error, large=large):
         worker, directory, before = prepare_writer(context, NotApplicable, fault)
         with trace_syscalls(worker, content=not large) as faulted, fault.armed(directory):
@@ -115,6 +120,9 @@ def inject_faults(
             )
         yield FaultedCommit(worker, reply, directory, before, faulted, str(fault))
         worker.close()
+        has_hit_store |= "watermark" not in fault.hit
+    if not has_hit_store:
+        raise NoSuchCall(f"the store's commit makes none of the calls {', '.join(names)}")
 
 
 def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:

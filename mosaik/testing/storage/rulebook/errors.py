@@ -1,6 +1,6 @@
 """ERR rules: a store neither hides an operating system error nor loses data because of it."""
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from itertools import count
 from typing import Final
 
@@ -21,6 +21,7 @@ from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.rulebook.error_injection import (
     STEP,
     FaultedCommit,
+    NoSuchCall,
     check_power_loss,
     crash_after_failed_sync,
     inject_faults,
@@ -62,7 +63,8 @@ def _require_poisoned_commit(
         if not any(commit.directory.rglob("*.sync-failure")):
             raise RuleViolation(
                 f"after {commit.fault}: mosaik took the error for a harmless one, and still trusts "
-                f"the store\nMissing: raise OSError(errno.EIO) from the driver's error"
+                f"the store: {commit.reply}\n"
+                "Missing: raise OSError(errno.EIO) from the driver's error"
             )
     _kill_and_expect(context, commit, STEP - 1)
 
@@ -92,9 +94,10 @@ def served_after_failed_sync(context: RuleContext) -> None:
     """Whatever a store serves when it is reopened after a failed sync is durable, even though the
     kernel has marked the unwritten pages clean.
     """
-    for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
-        commit.worker.kill()
-        _check_served_state_is_durable(context, commit)
+    with suppress(NoSuchCall):  # The store may use synchronous writes, which the last check covers.
+        for commit in inject_faults(context, FAILING_SYNCS, "EIO"):
+            commit.worker.kill()
+            _check_served_state_is_durable(context, commit)
     _check_served_state_is_durable(context, crash_after_failed_sync(context))
 
 

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from mosaik._system.processes import Signals, send_signal
-from mosaik.testing.storage.context import RuleContext
+from mosaik.testing.storage.context import RuleContext, has_own_files
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
 from mosaik.testing.storage.harness.disk import CrashPoint, FileTree
@@ -310,10 +310,12 @@ def killed_server(context: RuleContext) -> None:
     seed, step = context.seed, 0
     for _ in range(2):
         writer = context.open_in_worker(context.directory)
-        if context.backend.files(context.directory) and not context.backend.server:
+        if has_own_files(context.backend, context.directory) and not context.backend.server:
             raise NotApplicable("the store has local files and no server")
         writer.send("run", seed, step + 1, _ENDLESS)
-        replies = [writer.receive() for _ in range(20)]
+        replies = writer.receive_until(f"ack {step + 10}", "failed")
+        if replies[-1].startswith("failed"):
+            raise RuleViolation(f"a commit failed before the kill: {replies[-1]}")
         for pid in writer.server_pids():
             send_signal(pid, Signals.SIGKILL)
         if not (context.backend.server or context.backend.kill_server()):
@@ -321,7 +323,7 @@ def killed_server(context: RuleContext) -> None:
                 "the kit cannot kill the server; pass --server or --postgres, or use "
                 "BackendOnServer or BackendInContainer"
             )
-        replies += writer.receive_until("ran", timeout=60)
+        replies += writer.receive_until("ran")
         minimum, maximum = last_step(replies, "ack", step), last_step(replies, "begin", step)
         if "untyped" in replies[-2]:
             raise RuleViolation(
@@ -354,6 +356,7 @@ def child_exits(context: RuleContext) -> None:
     if (reply := writer.call("leave")) != "left 0":
         raise RuleViolation(
             f"a forked child should exit with status 0, but it exited with {reply.split()[1]}"
+            f"{writer.last_stack()}"
         )
     writer.run(seed, 2 * steps + 1, steps)
     writer.kill()

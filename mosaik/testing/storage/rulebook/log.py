@@ -2,8 +2,10 @@
 
 from typing import Any, Final
 
+from mosaik.errors import CorruptEntry, StorageError
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
+from mosaik.storage import GroupLog
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state
 from mosaik.testing.storage.context import RuleContext
@@ -16,6 +18,10 @@ from mosaik.testing.storage.workload import read_view
 
 #: An index that does not fit in 32 bits.
 _LARGE_INDEX: Final = 1 << 40
+#: The indexes at which a key gains a decimal or hexadecimal digit, or a signed integer overflows.
+_KEY_BOUNDARIES: Final = sorted(
+    {*(10**n for n in range(1, 15)), *(16**n for n in range(1, 12)), 1 << 15, 1 << 31}
+)
 _ALL: Final = 1 << 62
 #: The largest payload of an entry, in bytes.
 _MAX_PAYLOAD: Final = MAX_ENTRY_SIZE - HEADER_SIZE
@@ -73,7 +79,11 @@ def sizes(context: RuleContext) -> None:
     expected: list[Entry[Any]] = []
     for size in (0, 1, SEGMENT_SIZE - 100, SEGMENT_SIZE, SEGMENT_SIZE + 1, 0, _MAX_PAYLOAD, 3, 3):
         run = make_entries(2, last_id_of(expected), size=size)
-        log.append(run)
+        try:
+            log.append(run)
+        except StorageError as error:
+            error.add_note(f"The batch had two entries of {len(run[0].sealed):,} bytes each.")
+            raise
         expected += run
     assert_entries(log, expected, "after appending entries of many sizes")
     log.truncate(1)
@@ -145,7 +155,7 @@ def prune(context: RuleContext) -> None:
 @rule("LOG-10")
 def reset(context: RuleContext) -> None:
     """`reset_to` removes all entries, and the log continues after the given log id, even beyond
-    32-bit indexes.
+    32-bit indexes. Entries stay in order where their index gains a digit.
     """
     log = context.open_log()
     for last_pruned in (
@@ -160,6 +170,23 @@ def reset(context: RuleContext) -> None:
         run = make_entries(4, last_pruned, term=max(1, last_pruned.term))
         log.append(run)
         assert_entries(log, run, f"after reset_to({last_pruned.index}) and an append", last_pruned)
+    for boundary in _KEY_BOUNDARIES:
+        _check_order_at(log, boundary)
+
+
+def _check_order_at(log: GroupLog[Any], boundary: int) -> None:
+    last_pruned = LogId(1, boundary - 4, 0)
+    run = make_entries(6, last_pruned)
+    try:
+        # With two commits, a store that packs entries also has a key on each side.
+        log.write(WriteBatch(reset_to=last_pruned, entries=run[:3]))
+        log.append(run[3:])
+        assert_entries(log, run, f"around index {boundary}", last_pruned)
+    except (CorruptEntry, RuleViolation) as error:
+        raise RuleViolation(
+            f"a read from below index {boundary} to above it went wrong. Keys must sort like their "
+            "indexes at every size: use 8 big-endian bytes, or pad them to 19 digits"
+        ) from error
 
 
 @rule("LOG-13", Guarantee.KILL_SAFE)

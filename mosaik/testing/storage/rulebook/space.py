@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from statistics import median
@@ -19,12 +19,18 @@ from mosaik.storage.framework.erase import erase_pruned
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
+from mosaik.testing.storage.hangs import HANG_TIMEOUT
 from mosaik.testing.storage.registry import rule
 
 _MIB: Final = 1 << 20
 #: The size of an entry, and the number of entries that make up about a mebibyte.
 _ENTRY_SIZE: Final = 32_000
 _PER_MIB: Final = 32
+#: The number of prunes that age a store, and the number whose cost is then measured.
+_AGING_PRUNES: Final = 500
+_MEASURED_PRUNES: Final = 25
+#: The seconds in one step of the coarsest clock of processor time, which is that of Windows.
+_CLOCK_STEP: Final = 1 / 64
 
 
 def _append(log: GroupLog[Any], count: int) -> None:
@@ -37,6 +43,16 @@ def _stored_bytes(context: RuleContext, directory: Path) -> int:
         with suppress(FileNotFoundError):  # The engine may delete files in the background.
             total += allocated_size(path)
     return total
+
+
+def _eventually(condition: Callable[[], bool]) -> bool:
+    """Wait for a store that frees space in the background. Return False if it never does."""
+    deadline = time.monotonic() + HANG_TIMEOUT
+    while not condition():
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(0.1)  # Nothing signals that work.
+    return True
 
 
 @rule("SPACE-01")
@@ -53,32 +69,52 @@ def space_is_reused(context: RuleContext) -> None:
         for written in range(2, 66, 2):
             _append(log, 2 * _PER_MIB)
             log.prune_prefix(log.last_id.index - 2 * _PER_MIB)
-            if (size := _stored_bytes(context, directory)) > 48 * _MIB:
+            if not _eventually(lambda: _stored_bytes(context, directory) <= 48 * _MIB):
                 raise RuleViolation(
                     f"after {written} MiB were written and all but 2 MiB were pruned, the files "
-                    f"take {size // _MIB} MiB"
+                    f"take {_stored_bytes(context, directory) // _MIB} MiB"
                 )
 
 
 @rule("SPACE-02")
 def cost_is_constant(context: RuleContext) -> None:
     """Pruning and reading do not get slower with the number of earlier prunes."""
-    with closing(context.backend.open(context.make_fast_directory("prunes"))) as store:
-        log = store.log(make_identity())
-        log.append(make_entries(5))
-        costs: list[float] = []
-        for _ in range(500):
-            entries = make_entries(1, log.last_id)
-            began = time.process_time()  # Processor time does not depend on the machine's load.
-            log.write(WriteBatch(entries=entries, prune_to=log.last_id.index - 4))
-            log.get(log.last_id.index)
-            costs.append(time.process_time() - began)
-    early, late = median(costs[:50]), median(costs[-50:])
-    if late > 10 * early + 0.002:
+    with (
+        closing(context.backend.open(context.make_fast_directory("old"))) as old_store,
+        closing(context.backend.open(context.make_fast_directory("new"))) as new_store,
+    ):
+        old = old_store.log(make_identity("old"))
+        new = new_store.log(make_identity("new"))
+        for log in (old, new):
+            log.append(make_entries(5))
+        for _ in range(_AGING_PRUNES):
+            _time_prune(old)
+        # The stores take turns and only the ratio counts, so the computer's speed cancels out.
+        costs = [(_time_prune(new), _time_prune(old)) for _ in range(_MEASURED_PRUNES)]
+    early = median(cost for cost, _ in costs)
+    late = median(cost for _, cost in costs)
+    if late > 10 * (early or _CLOCK_STEP):
         raise RuleViolation(
-            f"a prune and a read took {early * 1000:.1f} ms of processor time at first, and "
-            f"{late * 1000:.1f} ms after {len(costs)} prunes"
+            f"a prune and a read took {early * 1000:.1f} ms of processor time in a new store, and "
+            f"{late * 1000:.1f} ms after {_AGING_PRUNES} prunes"
         )
+
+
+def _time_prune(log: GroupLog[Any]) -> float:
+    """Append, prune and read one entry. Return the seconds of processor time."""
+    entries = make_entries(1, log.last_id)
+    began = time.process_time()
+    log.write(WriteBatch(entries=entries, prune_to=log.last_id.index - 4))
+    log.get(log.last_id.index)
+    return time.process_time() - began
+
+
+def _try_append(log: GroupLog[Any]) -> bool:
+    try:
+        _append(log, 8)
+    except StorageFull:
+        return False
+    return True
 
 
 def _fill(log: GroupLog[Any], what: str) -> None:
@@ -107,7 +143,8 @@ def _check_way_out(log: GroupLog[Any], what: str) -> None:
         try:
             _append(log, 8)
         except StorageFull as error:
-            raise RuleViolation(f"the {what} is still full after a prune: {error}") from error
+            if not _eventually(lambda: _try_append(log)):
+                raise RuleViolation(f"the {what} is still full after a prune: {error}") from error
 
 
 @contextmanager
@@ -141,7 +178,9 @@ def full_disk_can_be_pruned(context: RuleContext) -> None:
         raise NotApplicable("the store cannot be opened on tmpfs")
     directory = context.make_directory("disk")
     with _small_disk(directory), closing(context.backend.open(directory)) as store:
-        _check_way_out(store.log(make_identity()), "disk")
+        log = store.log(make_identity())
+        store.idle()  # Otherwise a timer decides whether the watermark grows before the disk is full.
+        _check_way_out(log, "disk")
 
 
 def _count_stored(context: RuleContext, marker: bytes) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import select
 import signal
 import socket
@@ -18,19 +19,23 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from threading import RLock
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 from weakref import WeakKeyDictionary, finalize
 
 import msgspec
 
+from mosaik.storage.stacks import Line, format_stack
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
+from mosaik.testing.storage.hangs import HANG_TIMEOUT
 from mosaik.testing.storage.worker import MAX_PACKET_SIZE, require_linux
 from mosaik.testing.storage.worker.launcher import Place
 from mosaik.testing.storage.workload import Observation
 
-#: Seconds to wait for a reply before the worker is considered hung.
-REPLY_TIMEOUT: Final = 20.0
+#: Seconds that a hung worker has to record its stack.
+_STACK_TIMEOUT: Final = 3.0
+#: One level of a stack, as `faulthandler` writes it.
+_DUMPED_LINE: Final = re.compile(r'File "(.*)", line (\d+) in (.*)')
 
 
 class WorkerDied(RuleViolation):
@@ -56,11 +61,13 @@ class WorkerProcess:
         server: _ForkServerProcess,
         pid: int,
         channel: socket.socket,
+        stack_file: BinaryIO,
         backend: BackendUnderTest,
     ) -> None:
         self._backend = backend
         self._server = server
         self._channel = channel
+        self._stack_file = stack_file
         self.pid = pid
         self.status: int | None = None
 
@@ -70,33 +77,50 @@ class WorkerProcess:
         with suppress(BrokenPipeError, ConnectionResetError):
             self._channel.send(json.dumps([name, *arguments]).encode())
 
-    def receive(self, timeout: float = REPLY_TIMEOUT) -> str:
+    def receive(self, timeout: float | None = None) -> str:
         """Return the next reply within `timeout` seconds, or an empty string if the worker has exited."""
+        timeout = timeout or HANG_TIMEOUT
         self._channel.settimeout(timeout)
         try:
             return self._channel.recv(MAX_PACKET_SIZE).decode()
         except ConnectionResetError:
             return ""
-        except TimeoutError as error:
-            self.kill()
+        except TimeoutError:
+            self._end_with_stack()
             raise WorkerTimeout(
-                f"the worker process did not reply within {timeout:.0f} s"
-            ) from error
+                f"the worker process did not reply within {timeout:.0f} s{self.last_stack()}"
+            ) from None
 
-    def receive_until(self, *prefixes: str, timeout: float = REPLY_TIMEOUT) -> list[str]:
-        """Return all replies through the first that starts with a prefix. Wait `timeout` seconds for each."""
+    def _end_with_stack(self) -> None:
+        # The first handler also sees waiting coroutines. The second also runs in native code.
+        for number in (signal.SIGUSR1, signal.SIGABRT):
+            if self.status is None:
+                os.kill(self.pid, number)
+                self.wait_readable(_STACK_TIMEOUT)
+        self.kill()
+
+    def last_stack(self) -> str:
+        """Return the store's stack when the worker or its child crashed or hung, as `format_stack` does."""
+        text = os.pread(self._stack_file.fileno(), MAX_PACKET_SIZE, 0).decode(errors="replace")
+        if not text.startswith("Fatal Python error"):
+            return text
+        found = reversed(_DUMPED_LINE.findall(text))
+        return format_stack(Line(file, int(number), function) for file, number, function in found)
+
+    def receive_until(self, *prefixes: str) -> list[str]:
+        """Return all replies through the first that starts with a prefix."""
         lines: list[str] = []
         while not (lines and lines[-1].startswith(prefixes)):
-            line = self.receive(timeout)
+            line = self.receive()
             if not line:
                 raise self._exit_error(f"after {lines[-1]!r}" if lines else "before it replied")
             lines.append(line)
         return lines
 
-    def request(self, name: str, *arguments: str | int, timeout: float = REPLY_TIMEOUT) -> str:
+    def request(self, name: str, *arguments: str | int) -> str:
         """Send a command and return its single reply, which may report an error."""
         self.send(name, *arguments)
-        return self.receive_until("", timeout=timeout)[0]
+        return self.receive_until("")[0]
 
     def call(self, name: str, *arguments: str | int) -> str:
         """Send a command that must succeed, and return its reply."""
@@ -126,22 +150,21 @@ class WorkerProcess:
         self.send("run", seed, first, count)
         lines = self.receive_until("ran", "untyped")
         if f"ack {first + count - 1}" not in lines:
+            failure = lines[-2] if lines[-1] == "ran" else lines[-1]
             raise RuleViolation(
                 f"workload steps {first} to {first + count - 1} were not all "
-                f"acknowledged: {lines[-2:]}"
+                f"acknowledged: {failure}"
             )
 
-    def read(
-        self, seed: int | str, limit: int, directory: Path, timeout: float = REPLY_TIMEOUT
-    ) -> Observation:
+    def read(self, seed: int | str, limit: int, directory: Path) -> Observation:
         """Open the store unless the worker already has, and match it against steps up to `limit`."""
-        reply = self.request("read", seed, limit, *self.place(directory), timeout=timeout)
+        reply = self.request("read", seed, limit, *self.place(directory))
         return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
 
     def intercept(self, name: str) -> int:
         """Return a seccomp listener for the worker's system calls of this name."""
         self.send("intercept", name)
-        self._channel.settimeout(REPLY_TIMEOUT)
+        self._channel.settimeout(HANG_TIMEOUT)
         reply, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
         if not descriptors:
             reason = reply.decode().removeprefix("untyped ")
@@ -165,7 +188,7 @@ class WorkerProcess:
         """Reap a worker that exited unexpectedly, and return the error to raise."""
         status = self.wait()
         how = signal.Signals(-status).name if status < 0 else f"status {status}"
-        return WorkerDied(status, f"the worker process died with {how} {when}")
+        return WorkerDied(status, f"the worker process died with {how} {when}{self.last_stack()}")
 
     def server_pids(self) -> list[int]:
         """Return the processes of the server that the worker has started, if any."""
@@ -201,6 +224,7 @@ class WorkerProcess:
         """Kill the worker if it is running, and close the socket."""
         self.kill()
         self._channel.close()
+        self._stack_file.close()
 
 
 class _ForkServerProcess:
@@ -231,9 +255,10 @@ class _ForkServerProcess:
 
     def fork(self, backend: BackendUnderTest) -> WorkerProcess:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        stack_file = tempfile.TemporaryFile()  # noqa: SIM115  # the handle closes it
         with theirs:
-            pid = self.request("fork", descriptors=[theirs.fileno()])
-        return WorkerProcess(self, pid, ours, backend)
+            pid = self.request("fork", descriptors=[theirs.fileno(), stack_file.fileno()])
+        return WorkerProcess(self, pid, ours, stack_file, backend)
 
     def close(self) -> None:
         self._channel.close()

@@ -22,11 +22,16 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.storage import Store, open_storage
+from mosaik.storage.transient import is_transient
+from mosaik.testing.storage.hangs import HANG_TIMEOUT
 
-#: Seconds for a server to start or to stop, and between two checks.
-_TIMEOUT: Final = 8.0
+#: Seconds for a server to start. Its error must arrive before the worker counts as hung.
+_START_TIMEOUT: Final = HANG_TIMEOUT * 0.75
+#: Seconds for a server to stop before it is killed, and between two checks.
+_STOP_TIMEOUT: Final = 8.0
 _POLL_INTERVAL: Final = 0.005
-#: Seconds for which a server that accepts connections may still be recovering its data.
+#: Seconds for which a server that accepts connections may still be recovering its data, if its
+#: error is not a transient one. The CORR rules wait this long for each store that is refused.
 _RECOVERY_TIMEOUT: Final = 3.0
 #: Seconds for a server to free the lock of a client that has gone. It first ends the running statement.
 _LOCK_TIMEOUT: Final = 5.0
@@ -93,8 +98,10 @@ class Launcher:
             except (StorageLocked, StorageUnavailable) as error:
                 if isinstance(error, StorageLocked):
                     timeout = _LOCK_TIMEOUT if wait_for_lock and is_on_server else 0
+                elif server is not None and server.poll() is None:
+                    timeout = _START_TIMEOUT if is_transient(error) else _RECOVERY_TIMEOUT
                 else:
-                    timeout = _RECOVERY_TIMEOUT if server and server.poll() is None else 0
+                    timeout = 0
                 if time.monotonic() - started >= timeout:
                     raise
             time.sleep(_POLL_INTERVAL)  # Only a retry shows either.
@@ -111,7 +118,7 @@ class Launcher:
             word.replace("{dir}", str(files)).replace("{port}", str(place.port))
             for word in shlex.split(place.command)
         ]
-        deadline = time.monotonic() + _TIMEOUT
+        deadline = time.monotonic() + _START_TIMEOUT
         with tempfile.TemporaryFile() as output:
             server = self._servers[place] = subprocess.Popen(
                 words,
@@ -137,7 +144,7 @@ class Launcher:
             server = self._servers.pop(place)
             server.send_signal(how)
             with suppress(subprocess.TimeoutExpired):
-                server.wait(_TIMEOUT)
+                server.wait(_STOP_TIMEOUT)
             server.kill()
             server.wait()
             if _is_listening(place.port):  # The kill rules would pass without killing anything.

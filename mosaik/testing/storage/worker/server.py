@@ -5,12 +5,14 @@ The program is a *fork server*. It imports a backend's modules once, opens no st
 
 Commands and replies are socket packets. A reply that was sent can be received even if the worker is
 killed right afterwards. A worker writes to no pipe or file of its own, so every traced write
-belongs to the store.
+belongs to the store. Only when it crashes or is ended for a hang does it write its stack to a file.
 """
 
+import faulthandler
 import importlib
 import json
 import logging
+import math
 import os
 import resource
 import select
@@ -27,9 +29,13 @@ from mosaik._system.prctl import CHILD_SUBREAPER, prctl
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, examine_storage
+from mosaik.storage.framework.format import watermark
 from mosaik.storage.registry import load_plugin
+from mosaik.storage.stacks import running_calls
 from mosaik.testing.storage.backend import PEER
 from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.errors import describe_error
+from mosaik.testing.storage.hangs import HANG_TIMEOUT
 from mosaik.testing.storage.worker import MAX_PACKET_SIZE, seccomp
 from mosaik.testing.storage.worker.launcher import Launcher, Place, allow_tracing
 from mosaik.testing.storage.workload import (
@@ -40,7 +46,7 @@ from mosaik.testing.storage.workload import (
 
 _UNPRIVILEGED_ID: Final = 65534
 #: Seconds that a forked child has to exit before it is considered hung and killed.
-_CHILD_EXIT_TIMEOUT: Final = 8.0
+_CHILD_EXIT_TIMEOUT: Final = HANG_TIMEOUT / 2
 #: A term higher than any that a workload reaches.
 _HIGH_TERM: Final = 1 << 30
 
@@ -71,11 +77,11 @@ class WorkerLoop:
             try:
                 getattr(self, f"do_{name}")(*arguments)
             except StorageError as error:
-                self._reply(f"refused {type(error).__name__}: {error}")
+                self._reply(f"refused {describe_error(error)}")
             except _ChildExit:
                 raise
             except BaseException as error:  # noqa: BLE001  # reported to the rule
-                self._reply(f"untyped {type(error).__name__}: {error}")
+                self._reply(f"untyped {describe_error(error)}")
 
     def _reply(self, line: str) -> None:
         # In a trace, the flag tells a reply from what a store sends to its server.
@@ -115,19 +121,18 @@ class WorkerLoop:
                 self._workload.commit(self._opened, self._logs, number)
             except BaseException as error:  # noqa: BLE001  # reported to the rule
                 kind = "" if isinstance(error, StorageError) else "untyped "
-                self._reply(f"failed {number} {kind}{type(error).__name__}: {error}")
+                self._reply(f"failed {number} {kind}{describe_error(error)}")
                 break
             self._reply(f"ack {number}")
         self._reply("ran")
 
-    def do_append(self, tag: int | str, logs: int, count: int) -> None:
-        """Make `count` commits that each append one entry to the first `logs` logs. Reply `appended`."""
-        for _ in range(count):
-            batches: list[tuple[GroupLog[Any], WriteBatch[Any]]] = []
-            for log in self._logs[:logs]:
-                entries = make_entries(1, log.last_id, term=_HIGH_TERM, tag=f"{tag}:")
-                batches.append((log, WriteBatch(entries=entries)))
-            self._opened.commit(batches)
+    def do_append(self, tag: int | str, logs: int) -> None:
+        """Append one entry to each of the first `logs` logs, in one commit. Reply `appended`."""
+        batches: list[tuple[GroupLog[Any], WriteBatch[Any]]] = []
+        for log in self._logs[:logs]:
+            entries = make_entries(1, log.last_id, term=_HIGH_TERM, tag=f"{tag}:")
+            batches.append((log, WriteBatch(entries=entries)))
+        self._opened.commit(batches)
         self._reply("appended")
 
     def do_fill(self, size: int) -> None:
@@ -207,7 +212,7 @@ class WorkerLoop:
             channel.shutdown(socket.SHUT_WR)
             ended, _, _ = select.select([channel], [], [], _CHILD_EXIT_TIMEOUT)
         if not ended:
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, signal.SIGABRT)  # This records its stack.
         self._reply(f"left {os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])}")
 
     def do_modules(self) -> None:
@@ -242,6 +247,11 @@ class WorkerLoop:
         self._reply(f"user {os.getuid()}")
 
 
+def _exit_with_stack(stack_file: int, *_: object) -> None:
+    os.write(stack_file, running_calls().encode(errors="replace"))
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 class ForkServer:
     """The command loop of the fork server."""
 
@@ -251,7 +261,7 @@ class ForkServer:
     def serve(self) -> None:
         """Execute commands until the socket is closed."""
         while True:
-            packet, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
+            packet, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 2)
             if not packet:
                 return
             name, *arguments = json.loads(packet)
@@ -270,16 +280,19 @@ class ForkServer:
                     importlib.import_module(name)
         return len(os.listdir("/proc/self/task"))
 
-    def do_fork(self, descriptor: int) -> int:
+    def do_fork(self, descriptor: int, stack_file: int) -> int:
         """Fork a worker that takes commands from the socket `descriptor`, and return its pid."""
         pid = os.fork()
         if pid:
             os.setpgid(pid, pid)  # The group will also hold the store's server.
             os.close(descriptor)
+            os.close(stack_file)
             return pid
         # Exit without cleanup, as after SIGKILL: only the kernel closes files and releases locks.
         try:
             self._channel.close()
+            faulthandler.enable(stack_file)
+            signal.signal(signal.SIGUSR1, partial(_exit_with_stack, stack_file))
             WorkerLoop(socket.socket(fileno=descriptor)).work()
         except _ChildExit:
             raise
@@ -304,6 +317,8 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     prctl(CHILD_SUBREAPER, 1)  # Adopt the servers of dead workers, to wait for their exit.
     logging.disable()
+    # The rules count and number system calls, so none may follow a timer. They send `idle` instead.
+    watermark.MAX_LAG = math.inf
     ForkServer(socket.socket(fileno=os.dup(0))).serve()
 
 

@@ -1,0 +1,97 @@
+"""Finding the lines of a plugin or its driver that have raised an exception, or that hang.
+
+Nothing here reads a source file, so it may run on an event loop or without a free file descriptor.
+"""
+
+import asyncio
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from itertools import dropwhile
+from traceback import walk_stack, walk_tb
+from types import FrameType
+from typing import Any, Final, NamedTuple
+
+from mosaik._util.urls import mask_urls_in
+
+_STORAGE: Final = os.path.dirname(__file__) + os.sep
+_MOSAIK: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_PYTHON: Final = os.path.dirname(os.path.dirname(asyncio.__file__)) + os.sep
+#: A stack is cut after this many lines. The store's own come first, and its driver's last.
+_MAX_LINES: Final = 12
+
+#: The tasks that are in a method of an `AsyncStorage`. While one waits, no thread has its frames.
+store_tasks: Final[set[asyncio.Task[Any]]] = set()
+
+
+class Line(NamedTuple):
+    """One level of a stack."""
+
+    file: str
+    number: int
+    function: str
+
+    @property
+    def is_foreign(self) -> bool:
+        """True if it belongs neither to mosaik nor to the standard library."""
+        if self.file.startswith((_MOSAIK, "<frozen ")):
+            return False
+        return not self.file.startswith(_PYTHON) or "site-packages" in self.file
+
+
+def format_stack(lines: Iterable[Line]) -> str:
+    """Return the foreign lines, each after a line break, or an empty string if there is none."""
+    shown = [each for each in lines if each.is_foreign][:_MAX_LINES]
+    return "".join(f"\n  at {each.file}:{each.number} in {each.function}" for each in shown)
+
+
+def lines_of(error: BaseException) -> list[Line]:
+    """Return the traceback of an exception, outermost first."""
+    return [_line(frame, number) for frame, number in walk_tb(error.__traceback__)]
+
+
+def origin_of(error: BaseException) -> str:
+    """Return `` at FILE:LINE`` for the outermost foreign line that raised, or an empty string."""
+    line = next((each for each in lines_of(error) if each.is_foreign), None)
+    return f" at {line.file}:{line.number}" if line else ""
+
+
+def with_origin(error: BaseException) -> str:
+    """Return an exception's text, with its URLs masked. For foreign code, add its class and the line."""
+    name = type(error).__name__
+    text = mask_urls_in(str(error))
+    if origin := origin_of(error):
+        return f"{text} ({name}{origin})".lstrip()
+    return text or name
+
+
+def storage_frames() -> dict[int, list[FrameType]]:
+    """Return the frames of each thread by its id, from its outermost call of `mosaik.storage` inwards."""
+    tops = sys._current_frames  # pyright: ignore[reportPrivateUsage]
+    return {thread: _from_storage_inwards(top) for thread, top in tops().items()}
+
+
+def running_calls() -> str:
+    """Return the stacks of this process's unfinished calls of stores, as `format_stack` does."""
+    awaiting = [_awaiting_frames(task.get_coro()) for task in store_tasks.copy()]
+    stacks = [
+        format_stack(_line(frame, frame.f_lineno) for frame in frames)
+        for frames in (*storage_frames().values(), *awaiting)
+    ]
+    return "\nand".join(filter(None, dict.fromkeys(stacks)))
+
+
+def _from_storage_inwards(top: FrameType) -> list[FrameType]:
+    frames = [frame for frame, _ in walk_stack(top) if frame.f_code.co_filename != __file__]
+    frames.reverse()
+    return list(dropwhile(lambda frame: not frame.f_code.co_filename.startswith(_STORAGE), frames))
+
+
+def _awaiting_frames(coroutine: Any) -> Iterator[FrameType]:
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = coroutine.cr_await
+
+
+def _line(frame: FrameType, number: int) -> Line:
+    return Line(frame.f_code.co_filename, number, frame.f_code.co_name)
