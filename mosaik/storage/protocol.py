@@ -64,6 +64,16 @@ class Batch(msgspec.Struct, Generic[C_co], frozen=True, kw_only=True, dict=True)
     entries: Sequence[tuple[int, bytes]] = ()
     state: bytes
 
+    @property
+    def previous_state(self) -> bytes | None:
+        """The state record that this batch replaces, or None for a store's first batch.
+
+        A ``conditional`` store compares it with the stored one. It is not a field, so a copy of the
+        batch has None. So has a batch in the layout of a built-in store.
+        """
+        previous: bytes | None = vars(self).get("previous")
+        return previous
+
     def commands(self) -> Iterator[tuple[int, C_co]]:
         """Decode the commands in `entries`, and yield each with its index there.
 
@@ -88,18 +98,21 @@ class Storage(Protocol[C_contra]):
 
     Entries and the state record are opaque bytes. The type parameter is the type of
     `Batch.commands`. An index is an integer from 0 to 2**63 - 1, and the indexes in use
-    may have large gaps.
+    may have large gaps. ``docs/reference/custom-stores.md`` has the sizes of entries and batches.
 
     The methods block. mosaik calls them one at a time, never on an event loop, and makes all calls from
     `open` to `close` on the same thread. The constructor only records its arguments.
 
-    Three optional attributes are read, too:
+    These optional attributes are read, too:
 
     - ``path``: the store's file or directory. mosaik keeps its lock and watermark beside it. Without this
       attribute it keeps them in the node's data directory.
     - ``capabilities``: the set of `Capability` that a durable store declares. The default is all
       but ``SYNC_FAILURE_SAFE``, which few engines provide. That one counts only on Linux, and
       ``POWER_SAFE`` does not count on macOS.
+    - ``conditional``: True if `write` applies a batch only if the stored state record is
+      `Batch.previous_state`, as one atomic step. Such a store on a server needs no lock. This attribute
+      is provisional.
     - ``api_version``: the version of the plugin interface that the class of an entry point was written
       for. The default is 1.
 
@@ -133,6 +146,8 @@ class Storage(Protocol[C_contra]):
         """Apply a batch atomically: after a crash the store holds all of it or none of it.
 
         Raises:
+            StorageLocked: The store is ``conditional``, and has another state record than
+                `Batch.previous_state`. Nothing was written.
             StorageFull: Nothing was written, and the batch may be retried. After any other
                 exception the outcome is unknown: mosaik acknowledges nothing, closes the store and
                 opens it again.
@@ -188,6 +203,11 @@ def is_async(store: object) -> bool:
     return AsyncStorage in cls.__mro__ or any(
         inspect.iscoroutinefunction(getattr(store, method, None)) for method in METHODS
     )
+
+
+def is_conditional(store: object) -> bool:
+    """Return True if a store declares that it compares `Batch.previous_state`."""
+    return getattr(store, "conditional", False) is True
 
 
 def require_storage(store: object) -> None:

@@ -192,6 +192,12 @@ def _absolute(data_dir: str | os.PathLike[str] | None) -> Path | None:
     return Path(data_dir).absolute() if data_dir is not None else None
 
 
+def instance_for(where: str, data_dir: Path) -> Storage[Any] | AsyncStorage[Any] | None:
+    """Construct the application's store that a URL names. Return None for any other kind of backend."""
+    plugin, url, options = _resolve_backend(where)
+    return plugin.instance(url, options, data_dir) if isinstance(plugin, ClassPlugin) else None
+
+
 def _resolve_backend(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:
     """Like `_resolve`, but for the backend below all wrappers."""
     plugin, url, options = _resolve(where)

@@ -43,6 +43,7 @@ LABELS: Final = {
     "mosaik.primitives.peer._wire_signed": "peer entry, signed",
     "mosaik.storage.adapter.engine._log_codec": "plugin.log record",
     "mosaik.storage.adapter.engine._codec": "plugin.state record",
+    "mosaik.storage.adapter.engine._conditional_codec": "plugin.state record, conditional",
     "mosaik.state_machine.protocol.events._header_codec": "snapshot.events header",
     "mosaik.storage.snapshots.format._header_codec": "snapshot.header",
     "mosaik.replica.snapshots.contents._rows_codec": "snapshot.rows",

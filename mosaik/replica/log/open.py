@@ -390,6 +390,7 @@ async def open_log(
             check.accept(log)
         if previous is not None:
             _require_continuation(previous, log)
+        writer.store.shared.fence(log)
         remedy = writer.store.shared.sync_failure.remedy
         if remedy:
             _logger.warning("%s: the store is untrusted since a write failed. %s", config, remedy)

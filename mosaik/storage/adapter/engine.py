@@ -20,11 +20,19 @@ which reveals one that is missing or stale.
 as an empty segment. The framework then reports or repairs it like any other corrupt entry; it never
 sees a log that is merely shorter.
 
-*Other writers.* A store without a path has no lock, and the protocol has no conditional write. Its
+*Other writers.* A store without a path has no lock of mosaik's. Its
 owner is in the state record, which keeps out every node that opens it later. Nodes that find it
 empty at the same time each write a claim, wait, and read it back, so that only the last writer
 continues (Fischer's protocol). That relies on timing, so the state record is also compared before
 every commit.
+
+*Conditional stores* make that comparison within the write, so they need neither the claim nor the
+read. Their batches form one chain, and an opener's first batch *fences* all earlier openers: every
+batch of theirs is refused from then on, even one that has been under way since a timeout. Until that
+first batch the store may change, so each read is followed by a check that it has not.
+
+Two openers that start from the same record would compute the same next one, and each could take the
+other's for its own. So each adds a random id to its records.
 """
 
 from __future__ import annotations
@@ -38,12 +46,14 @@ from typing import Final
 from zlib import crc32
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from mosaik.errors import (
     CorruptEntry,
     StorageFull,
     StorageLocked,
+    StorageLost,
+    StorageUnavailable,
 )
 from mosaik.storage.adapter.commands import CommandSource
 from mosaik.storage.adapter.self_test import run_self_test
@@ -52,7 +62,7 @@ from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.framework.format.metadata import MetadataCodec
 from mosaik.storage.framework.format.segments import segment_of_entry, split_segment
-from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of
+from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of, is_conditional
 
 #: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
@@ -111,7 +121,14 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     checksum: int = 0
 
 
+class _ConditionalState(_State, frozen=True):
+    """The state record of a conditional store. The decoder of `_State` skips the opener's id."""
+
+    opener: bytes = b""
+
+
 _codec: Final = MetadataCodec(_State, "store's state")
+_conditional_codec: Final = MetadataCodec(_ConditionalState, "store's state")
 _log_codec: Final = MetadataCodec(_Log, "log")
 
 
@@ -136,7 +153,8 @@ class StorageEngine(CommandSource):
         if callable(getattr(store, "rewrite", None)):
             self.rewrite = self._store.rewrite  # Only then does this engine implement `Rewrites`.
         try:
-            self._initial_state = self._load()
+            self._store.expected_state = self._store.state() or None
+            self._initial_state = self._decode_state(self._store.expected_state)
             self._state = self._initial_state or _State(os.urandom(8).hex())
             self._logs = self._load_logs()
         except BaseException:  # close the store on any failure
@@ -174,7 +192,7 @@ class StorageEngine(CommandSource):
         size, step = 0, 1
         while start <= end:
             stop = min(end, start + step - 1)
-            entries = self._store.read(start + record.offset, stop + record.offset)
+            entries = self._read(start + record.offset, stop + record.offset)
             for index in range(start, stop + 1):
                 segment = segment_of_entry(index, entries.get(index + record.offset, b""))
                 found.append((index, segment))
@@ -210,19 +228,21 @@ class StorageEngine(CommandSource):
         self._store.close()
 
     def _write(self, batch: Batch) -> None:
-        self._store.write(batch)
+        self._store.write_next(batch)
 
     def _claim(self) -> None:
         """Make sure that no other node starts on this new store. In this class the file lock does that."""
 
-    def _load(self) -> _State | None:
-        blob = self._store.state()
+    def _read(self, first: int, last: int) -> dict[int, bytes]:
+        return self._store.read(first, last)
+
+    def _decode_state(self, blob: bytes | None) -> _State | None:
         return _codec.decode(blob, url=self._url) if blob else None
 
     def _load_logs(self) -> dict[bytes, _Log]:
         logs, checksum = list(self._state.logs), self._state.checksum
         if checksum:
-            records = self._store.read(_RECORDS_START, _RECORDS_START + MAX_GROUPS).values()
+            records = self._read(_RECORDS_START, _RECORDS_START + MAX_GROUPS).values()
             if sum(map(_checksum, records)) != checksum:
                 reason = "the record of a log is missing, corrupt or older than the state record"
                 raise CorruptEntry(0, reason, url=self._url)
@@ -244,7 +264,7 @@ class StorageEngine(CommandSource):
         """Write one batch of the self-test, and return its state record."""
         self._state = self._next_state()
         state = _codec.encode(self._state)
-        self._store.write(Batch(delete=delete, entries=entries, state=state))
+        self._store.write_next(Batch(delete=delete, entries=entries, state=state))
         return state
 
 
@@ -277,19 +297,92 @@ class RemoteStorageEngine(StorageEngine):
         began = time.monotonic()
         self._require_state(self._initial_state)
         state = self._next_state()
-        self._store.write(Batch(state=_codec.encode(state)))
+        self._store.write_next(Batch(state=_codec.encode(state)))
         self._initial_state = self._state = state
         time.sleep(_CLAIM_DELAY + _CLAIM_WRITES * (time.monotonic() - began))
         # A missing state record is a bug in the store, which the self-test reports more clearly.
         self._require_state(state, None)
 
     def _require_state(self, *expected: _State | None) -> None:
-        if self._load() not in expected:
+        if self._decode_state(self._store.state()) not in expected:
             raise StorageLocked(
                 "the store's state record is not the one that this node wrote last; another process "
                 "writes to the store, or it was restored; give each node a store of its own",
                 url=self._url,
             )
+
+
+class ConditionalStorageEngine(RemoteStorageEngine):
+    """An `Engine` for a remote `Storage` that declares ``conditional``. Also implements `Fences`."""
+
+    def __init__(self, store: AnyStorage, url: str) -> None:
+        self.has_fenced = False
+        self._opener: Final = os.urandom(16)
+        super().__init__(store, url)
+
+    def commit(self, changes: Sequence[Change]) -> None:
+        try:
+            super().commit(changes)
+        except StorageLocked:
+            self.check()  # It tells another writer from a driver that has repeated the batch.
+            raise
+        self.has_fenced = True
+
+    def check(self) -> None:
+        found = self._store.state() or None
+        if found == self._store.expected_state:
+            return
+        stored = self._record(found)
+        expected = self._record(self._store.expected_state)
+        if stored.opener == self._opener and stored.revision > expected.revision:
+            # This is no success: nothing says that the server has synced the first attempt.
+            raise StorageLost(
+                "the store holds a batch that it refused, as after a retry by its driver; open it again",
+                url=self._url,
+            )
+        raise self._changed()
+
+    def _changed(self) -> StorageLocked:
+        return StorageLocked(
+            "the store has changed while this process had it open: another process writes to it, a "
+            "delayed write has arrived, or it was restored; stop any other process that uses the "
+            "store, and open it again",
+            url=self._url,
+            is_transient=True,
+        )
+
+    def _record(self, blob: bytes | None) -> _ConditionalState:
+        return _conditional_codec.decode(blob, url=self._url) if blob else _ConditionalState("")
+
+    def _next_state(self) -> _State:
+        return replace(_ConditionalState(**asdict(super()._next_state())), opener=self._opener)
+
+    def _read(self, first: int, last: int) -> dict[int, bytes]:
+        found = super()._read(first, last)
+        if not self.has_fenced:
+            self.check()  # Another writer's truncation would look like corruption.
+        return found
+
+    def _write(self, batch: Batch) -> None:
+        self._store.write_next(batch)
+
+    def _claim(self) -> None:
+        """Write nothing: of two first batches, the store refuses one."""
+
+    def _start_new_store(self) -> None:
+        known = {b"", self._opener, self._record(self._store.expected_state).opener}
+        try:
+            super()._start_new_store()
+        except (CorruptEntry, StorageUnavailable) as error:
+            # The self-test also fails if it reads what a competing node has written.
+            if self._record(self._store.state()).opener not in known:
+                raise self._changed() from error
+            raise
+
+
+def open_remote_engine(store: AnyStorage, url: str) -> RemoteStorageEngine:
+    """Open a durable store without a ``path``. This writes nothing."""
+    return (ConditionalStorageEngine if is_conditional(store) else RemoteStorageEngine)(store, url)
 
 
 class _BatchBuilder:

@@ -34,6 +34,8 @@ class StoreThread:
     def __init__(self, store: AnyStorage, url: str) -> None:
         self.name: Final = type(store).__qualname__
         self.url: Final = url
+        #: The next batch's `Batch.previous_state`. `write_next` advances it.
+        self.expected_state: bytes | None = None
         self._store = store
         self._open = False
         runner = runners.LoopRunner if is_async(store) else runners.BlockingRunner
@@ -57,6 +59,12 @@ class StoreThread:
 
     def write(self, batch: Batch) -> None:
         self._call("write", _finished, batch)
+
+    def write_next(self, batch: Batch) -> None:
+        """Write a batch as the successor of `expected_state`."""
+        vars(batch)["previous"] = self.expected_state
+        self.write(batch)
+        self.expected_state = batch.state
 
     def rewrite(self) -> None:
         self._call("rewrite", _finished)

@@ -57,6 +57,7 @@ from mosaik.storage.engine import (
     Change,
     Decoders,
     Engine,
+    Fences,
     HasEpoch,
     Rewrites,
 )
@@ -367,6 +368,26 @@ class EngineStore:
                     self._mark_poisoned(error)
                     raise
 
+    @property
+    def _needs_fence(self) -> bool:
+        return isinstance(self.remote, Fences) and not self.remote.has_fenced
+
+    def fence(self, log: GroupLog[Any] | None = None) -> None:
+        """Lock out earlier openers, unless opening has done so; see `Fences`. It fails as a commit does.
+
+        A node calls this once it has accepted ``log`` as its own and current, and before it serves.
+        """
+        # A suspect tail counts for nothing until it is overwritten, which fences. An earlier write
+        # would make a server that still has those entries look rolled back.
+        if not isinstance(self.remote, Fences) or (log is not None and log.suspect is not None):
+            return
+        with self._lock, suppress(StorageFull):  # The node must start, to prune its log.
+            engine = self._require_usable()
+            if self._needs_fence:
+                self.transact(engine, [])
+            if log is not None:
+                self.acknowledge(log.slot.identity.group, log.slot.state.mark)
+
     def logs_with_key(self, key: bytes) -> list[LogIdentity]:
         """Return the logs with this key lineage; raises like `logs`."""
         with self._lock, self.translate_errors():
@@ -560,6 +581,9 @@ class EngineStore:
             # The suspect tail began among the entries that the snapshot replaces.
             metadata = self.catalog.get(identity.group)
             state = self.catalog.state(metadata)
+        if self._needs_fence:
+            # A reader must not write, and a delayed truncation would contradict a mark that is set now.
+            return LogSlot(metadata.identity, state)
         if state.suspect is not None and state.suspect.end > metadata.suspect:
             new_metadata, new_state = record_suspect_range(metadata, state)
             meta = log_metadata_codec.encode(new_metadata)
