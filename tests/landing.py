@@ -38,6 +38,7 @@ LIMITS: Final = {
     "tests/storage/backends/sql/test_server.py": inf,
     "tests/storage/durability/test_crash.py": inf,
     "tests/testing/storage/test_conformance.py": inf,
+    "tests/testing/storage/test_race.py": inf,
     # A purge that claims success.
     "tests/services/purge/test_erasure.py": inf,
     # Upgrades of mosaik, and of an application.

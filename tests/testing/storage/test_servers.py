@@ -100,12 +100,14 @@ def test_server_that_does_not_start_is_reported(command: str, message: str) -> N
 def test_open_waits_for_a_lock_only_on_a_server_and_not_forever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    store = Mock()
+
     def open_after_one_refusal(url: str) -> object:
-        replies = Mock(side_effect=[StorageLocked("a session is ending"), "the store"])
+        replies = Mock(side_effect=[StorageLocked("a session is ending"), store])
         monkeypatch.setattr(launcher, "open_storage", replies)
         return BackendUnderTest(url).open(tmp_path, wait_for_lock=True)
 
-    assert open_after_one_refusal("mine://host/{name}") == "the store"
+    assert open_after_one_refusal("mine://host/{name}") is store
     with pytest.raises(StorageLocked):
         open_after_one_refusal("mine://{dir}/store")
     monkeypatch.setattr(launcher, "_LOCK_TIMEOUT", 0)

@@ -1,11 +1,13 @@
 """IDENT rules: a store has one opener, and an older copy of its files is detected."""
 
 import shutil
+from contextlib import suppress
 
-from mosaik.errors import CorruptEntry, StorageError
+from mosaik.errors import CorruptEntry, StorageError, StorageLocked
 from mosaik.testing.storage.builders import make_entries
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
+from mosaik.testing.storage.harness.race import declares_conditional, race_writers
 from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries
 from mosaik.testing.storage.workload import read_view
@@ -15,11 +17,24 @@ from mosaik.testing.storage.workload import read_view
 def one_opener(context: RuleContext) -> None:
     """While one process has a store open, opening it from another process raises `StorageLocked`
     immediately and has no effect. Closing the store or killing the process releases the lock.
-    A server has 5 seconds to do so.
+    A server has 5 seconds to do so. A `conditional` store may let the second process in, and then
+    refuses the first one's writes. Of two writers that race from one state record, it accepts only one.
     """
+    is_conditional = declares_conditional(context)
+    if is_conditional:
+        race_writers(context)
     log, expected = context.open_log(), make_entries(5)
     log.append(expected)
     reply = context.start_worker().try_open(context.directory)
+    if is_conditional and reply == "opened":
+        with suppress(StorageLocked):
+            log.append(make_entries(2, log.last_id))
+            raise RuleViolation(
+                "a process could still write after another had written; compare batch.previous_state "
+                "with the record in the database, not with one in memory"
+            )
+        assert_entries(context.reopen(), expected, "after a fenced process tried to write")
+        return
     if not reply.startswith("refused StorageLocked"):
         raise RuleViolation(
             "a second process opened a store that was in use: expected StorageLocked, "

@@ -17,6 +17,7 @@ from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViol
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
 from mosaik.testing.storage.harness.disk import CrashPoint, FileTree
 from mosaik.testing.storage.harness.injector import KILL, Fault, faults_by_file
+from mosaik.testing.storage.harness.race import declares_conditional
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.harness.replay import SyscallReplay
 from mosaik.testing.storage.harness.strace import (
@@ -49,6 +50,8 @@ _RANDOM_KILLS_WITHOUT_STRACE: Final = 60
 _KILLS_WHILE_OPENING: Final = 6
 #: More steps than a worker can write before it is killed.
 _ENDLESS: Final = 1_000_000
+#: The steps of a writer that may outlast its server. A conditional store loses no lock by reconnecting.
+_STEPS_ACROSS_RESTART: Final = 200
 
 
 def last_step(lines: Sequence[str], word: str, default: int) -> int:
@@ -305,14 +308,15 @@ def _check_power_loss(
 @rule("KILL-04", Guarantee.KILL_SAFE)
 def killed_server(context: RuleContext) -> None:
     """If the server that holds the data is killed, all acknowledged batches survive, and the store
-    that lost its connection acknowledges nothing more.
+    that lost its connection acknowledges nothing more. A `conditional` store may reconnect.
     """
     seed, step = context.seed, 0
+    steps = _STEPS_ACROSS_RESTART if declares_conditional(context) else _ENDLESS
     for _ in range(2):
         writer = context.open_in_worker(context.directory)
         if has_own_files(context.backend, context.directory) and not context.backend.server:
             raise NotApplicable("the store has local files and no server")
-        writer.send("run", seed, step + 1, _ENDLESS)
+        writer.send("run", seed, step + 1, steps)
         replies = writer.receive_until(f"ack {step + 10}", "failed")
         if replies[-1].startswith("failed"):
             raise RuleViolation(f"a commit failed before the kill: {replies[-1]}")
@@ -332,7 +336,7 @@ def killed_server(context: RuleContext) -> None:
             )
         if replies[-2].startswith(f"failed {maximum} StorageUnavailable"):
             maximum = minimum  # A read before the commit failed, so nothing was written.
-        else:
+        elif replies[-2].startswith("failed"):
             require_poisoned(writer, seed, maximum)
         writer.close()
         reader = context.start_worker()

@@ -94,7 +94,9 @@ class Launcher:
         while True:
             try:
                 with using_keys(self._keys):
-                    return open_storage(place.url, peer=peer, data_dir=data_dir)
+                    store = open_storage(place.url, peer=peer, data_dir=data_dir)
+                    store.shared.fence()  # as a node does; a failure closes the store
+                    return store
             except (StorageLocked, StorageUnavailable) as error:
                 if isinstance(error, StorageLocked):
                     timeout = _LOCK_TIMEOUT if wait_for_lock and is_on_server else 0

@@ -57,6 +57,7 @@ class StoreProxy:
     def __init__(self, inner: Store) -> None:
         self.inner = inner
         self.shared = self  # A writer thread commits through this.
+        self.fence = inner.shared.fence
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
