@@ -1,39 +1,27 @@
-"""The asyncpg plugin of "Write an asyncio store" installs, and survives the kills of the page's tests."""
+"""The MongoDB plugin of "Write an asyncio store" installs, passes the kit, and survives its failovers."""
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from mosaik.errors import ConfigError
-from mosaik.testing import postgres_server
-from tests.docs.pages import DOCS, files
+from tests.docs.pages import ROOT
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
-def test_asyncpg_plugin_installs_and_survives_a_killed_server(tmp_path: Path) -> None:
-    pytest.importorskip("asyncpg")
-    try:
-        postgres_server().close()
-    except ConfigError as error:
-        pytest.skip(str(error))
-    for name, text in files(DOCS / "how-to" / "write-an-async-store.md").items():
-        (tmp_path / name).write_text(text)
-    site = tmp_path / "site"
-    environ = {**os.environ, "PYTHONPATH": str(site)}
-    for arguments in (
-        [
-            "pip",
-            "install",
-            "--no-index",
-            "--no-deps",
-            "--no-build-isolation",
-            f"--target={site}",
-            ".",
-        ],
-        ["pytest", f"--basetemp={tmp_path / 'runs'}", "-k", "survives_crashes"],
+@pytest.mark.timeout(1500)
+def test_mongodb_example_installs_and_passes_its_tests(tmp_path: Path) -> None:
+    pytest.importorskip("pymongo")
+    if shutil.which("mongod") is None:
+        pytest.skip("mongod is not on the path; conda-forge has it in mongodb")
+    package = shutil.copytree(ROOT / "examples" / "mosaik-storage-mongodb", tmp_path / "package")
+    environ = {**os.environ, "PYTHONPATH": str(tmp_path / "site")}
+    for command in (
+        "pip install --no-index --no-deps --no-build-isolation --target ../site .",
+        "pytest --basetemp=../runs --timeout=600",
     ):
-        subprocess.run([sys.executable, "-m", *arguments], cwd=tmp_path, env=environ, check=True)
+        arguments = [sys.executable, "-m", *command.split()]
+        subprocess.run(arguments, cwd=package, env=environ, check=True)
