@@ -83,7 +83,7 @@ nav:
   - Write a store:
       - how-to/write-a-store.md
       - how-to/write-an-async-store.md
-      - how-to/write-an-engine.md
+      - how-to/write-a-packed-store.md
       - reference/custom-stores.md
       - reference/storage-rules.md
       - reference/storage-engines.md

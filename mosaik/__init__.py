@@ -72,6 +72,15 @@ if TYPE_CHECKING:
     from mosaik.primitives.ids import Digest, PeerId
     from mosaik.primitives.position import Applied, Cursor, Index, IndexRange, Term
     from mosaik.state_machine.values.unknown import Unknown
+    from mosaik.storage import (
+        AsyncStorage,
+        Batch,
+        InMemoryLogStore,
+        LmdbLogStore,
+        RocksDbLogStore,
+        SqliteLogStore,
+        Storage,
+    )
 
 __all__ = [
     "Applied",
@@ -121,6 +130,13 @@ __all__ = [
     "Term",
     "UnexpectedStore",
     "Unknown",
+    "AsyncStorage",
+    "Batch",
+    "InMemoryLogStore",
+    "LmdbLogStore",
+    "RocksDbLogStore",
+    "SqliteLogStore",
+    "Storage",
     "__version__",
     "backfill",
     "command",
@@ -133,6 +149,7 @@ _CURSOR = "mosaik.primitives.position"
 _DIGEST = "mosaik.primitives.ids"
 _GROUPS = "mosaik.groups"
 _MACHINES = "mosaik.machines"
+_STORAGE = "mosaik.storage"
 _HOMES = {
     "Applied": _CURSOR,
     "Client": "mosaik.client",
@@ -165,6 +182,13 @@ _HOMES = {
     "task": _MACHINES,
     "Retry": _MACHINES,
     "TaskRun": _MACHINES,
+    "AsyncStorage": _STORAGE,
+    "Batch": _STORAGE,
+    "InMemoryLogStore": _STORAGE,
+    "LmdbLogStore": _STORAGE,
+    "RocksDbLogStore": _STORAGE,
+    "SqliteLogStore": _STORAGE,
+    "Storage": _STORAGE,
 }
 
 

@@ -12,6 +12,7 @@ A bug consists of one or more changes to the library, which last for one test:
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 import textwrap
 from collections.abc import Callable
@@ -70,6 +71,9 @@ class Edit(NamedTuple):
                 "move the bug to where the rule is implemented now"
             )
         source = source.replace(self.right, self.wrong)
+        # Outside its class, the compiler would not expand a private name such as `self.__db`.
+        owner = function.__qualname__.partition(".")[0].lstrip("_")
+        source = re.sub(r"\bself\.(__\w+)\b(?<!__)", rf"self._{owner}\1", source)
         compiled = compile(source, function.__code__.co_filename, "exec")
         codes = [each for each in compiled.co_consts if isinstance(each, CodeType)]
         (code,) = [each for each in codes if each.co_name == function.__name__]

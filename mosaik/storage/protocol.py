@@ -2,6 +2,9 @@
 
 ``docs/how-to/write-a-store.md`` has a complete example. `mosaik.storage.adapter.engine`
 builds the rest of the storage contract on it.
+
+The built-in store classes implement it through `mosaik.storage.LogStore`. mosaik calls their ``open``,
+``write`` and ``close``, but reads them through bulk methods, not ``read`` and ``state``.
 """
 
 from __future__ import annotations

@@ -306,8 +306,8 @@ def _load(point: EntryPoint) -> Plugin[Any]:
         ) from error
     if not isinstance(plugin, Plugin):
         raise StorageUnavailable(
-            f"{point.value} of {source} is not a storage plugin: it is neither an EnginePlugin nor "
-            "a Storage class"
+            f"{point.value} of {source} is not a storage plugin: name a Storage class in the "
+            "entry point"
         )
     loaded: Plugin[Any] = plugin  # pyright: ignore[reportUnknownVariableType]
     if loaded.api_version != API_VERSION:

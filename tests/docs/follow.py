@@ -1,4 +1,4 @@
-"""Follows the engine guide step by step, in a new directory and virtual environment.
+"""Follows the guide to a packed store step by step, in a new directory and virtual environment.
 
 mosaik is installed from this clone, and everything else from the package index.
 """
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from shutil import rmtree
 
-from tests.docs.pages import ENGINE_PAGE, commands, files
+from tests.docs.pages import PACKED_PAGE, commands, files
 
 __all__ = ["follow"]
 
@@ -26,11 +26,11 @@ def follow(directory: Path) -> Mapping[str, int]:
     """
     rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    first, *later = commands(ENGINE_PAGE)
+    first, *later = commands(PACKED_PAGE)
     package = directory / "mosaik-storage-file"
     card = directory / "card.json"
     _run(directory, first)
-    for name, text in files(ENGINE_PAGE).items():
+    for name, text in files(PACKED_PAGE).items():
         (package / name).write_text(text)
     check = next(
         line for block in later for line in block if line.startswith("mosaik storage check")
@@ -40,7 +40,7 @@ def follow(directory: Path) -> Mapping[str, int]:
     _run(directory, [*activate, f"{check} --json > {card}"])
     verdicts = json.loads(card.read_text())["verdicts"]
     assert set(verdicts.values()) == {"verified"}, verdicts
-    return {"commands": sum(map(len, commands(ENGINE_PAGE))), "marks": len(verdicts)}
+    return {"commands": sum(map(len, commands(PACKED_PAGE))), "marks": len(verdicts)}
 
 
 def _run(directory: Path, lines: list[str]) -> None:

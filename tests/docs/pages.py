@@ -12,7 +12,7 @@ from typing import Final
 
 __all__ = [
     "DOCS",
-    "ENGINE_PAGE",
+    "PACKED_PAGE",
     "PAGES",
     "README",
     "ROOT",
@@ -26,7 +26,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 README: Final = ROOT / "README.md"
 DOCS: Final = ROOT / "docs"
 PAGES: Final = [README, ROOT / "CONTRIBUTING.md", *sorted(DOCS.rglob("*.md"))]
-ENGINE_PAGE: Final = DOCS / "how-to" / "write-an-engine.md"
+PACKED_PAGE: Final = DOCS / "how-to" / "write-a-packed-store.md"
 
 _CAPTION: Final = r"^\*\*`([^`]+)`\*\*(?:, continued)?$"
 _FILE: Final = re.compile(_CAPTION + r"\n\n```\w+\n(.*?)\n```$", re.MULTILINE | re.DOTALL)

@@ -48,7 +48,9 @@ def list_names() -> Iterator[str]:
             described.add(id(value))
             header, *members = _describe(node)
             for base in getattr(value, "__mro__", ())[1:]:
-                is_listed = any(base is each for each in public.values())
+                # What a stable class inherits is stable, even if its base class is not.
+                paths = [path for path, each in public.items() if base is each]
+                is_listed = any(path in stable or name not in stable for path in paths)
                 if not is_listed and (inherited := _definition_of(base)):
                     members += _describe_members(inherited.body)
             yield from ("", _labelled(name, is_stable=name in stable), header)

@@ -9,6 +9,7 @@ import inspect
 import re
 import typing
 from collections.abc import Iterable
+from fnmatch import fnmatchcase
 from functools import cache
 from pkgutil import resolve_name
 from typing import Any, Final
@@ -71,7 +72,8 @@ def _provisional_types() -> set[str]:
 
 def is_provisional_member(name: str, result: str) -> bool:
     """Return True if a stable class's member is provisional. ``result`` is its type, or its return type."""
-    is_listed = f"`{name}`" in _section("Provisional")
+    patterns = re.findall(r"`([\w*]+)`", _section("Provisional"))
+    is_listed = any(fnmatchcase(name, pattern) for pattern in patterns)
     return is_listed or not _provisional_types().isdisjoint(re.findall(r"\w+", result))
 
 

@@ -225,7 +225,8 @@ def test_rescue_installs_copy_although_the_driver_fails_to_close(tmp_path: Path)
         store.shared.guard_files()
         (tmp_path / "sqlite.db").unlink()
         engine = store.shared.catalog.engine
-        vars(engine)["_saved_copy"].restore = fail(RuntimeError("the last step of closing"))
+        resources = vars(engine)["store"]._SqliteLogStore__resources
+        resources.callback(fail(RuntimeError("a step of closing")))
     with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
         assert store.log(identity()).last_id.index == 1
 

@@ -17,7 +17,7 @@ import pytest
 from mosaik.errors import InvalidTicket, SnapshotUnavailable
 from mosaik.replica import lifecycle
 from mosaik.replica.snapshots import restore
-from mosaik.storage.backends.sqlite.engine import SqliteEngine
+from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.tickets.validator import validate_ticket
 from tests.groups.fakes import World
@@ -178,7 +178,7 @@ async def test_writes_that_keep_failing_for_a_passing_reason_do_not_end_group(
     """The store can be reopened each time, and the next write poisons it again."""
     async with running(tmp_path) as group:
         with monkeypatch.context() as patch:
-            patch.setattr(SqliteEngine, "commit", Mock(side_effect=error))
+            patch.setattr(SqliteLogStore, "backend_commit", Mock(side_effect=error))
             pending = asyncio.gather(group.execute(ONE), return_exceptions=True)
             await until_retried(group, "store_failures")
         await group.when().online()

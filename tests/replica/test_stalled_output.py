@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.storage.backends.sqlite.engine import SqliteEngine
+from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.backup import file as backup_file
 from mosaik.storage.snapshots import file, stalls
 from tests.replica.snapshots.harness import ONE, FlakyStore, Gate, Probe, running
@@ -17,7 +17,7 @@ from tests.replica.snapshots.harness import ONE, FlakyStore, Gate, Probe, runnin
 @pytest.mark.parametrize(
     ("owner", "name"),
     [
-        (SqliteEngine, "sync"),
+        (SqliteLogStore, "backend_sync"),
         pytest.param(file, "rename_synced", id=f"{file.__name__}-_publish"),
         (backup_file, "_publish"),
     ],

@@ -322,7 +322,7 @@ def _store_check(node: HostNode, identity: LogIdentity) -> StoreCheck | None:
 
 
 async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck | None) -> Writer:
-    chosen = choice.storage
+    chosen = choice.storage if choice.instance is None else choice.instance
     if chosen is None:
         raise ConfigError("no storage was chosen; resolve() the choice first")
     if isinstance(chosen, Store):
@@ -332,7 +332,7 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
         with using_keys(node.encryption_keys):
             return check.open(chosen) if check else open_unrecorded(chosen, peer=node.peer)
 
-    return await Writer.open(open_store, f"{node.peer} {chosen}")
+    return await Writer.open(open_store, f"{node.peer} {choice.storage}")
 
 
 @contextmanager

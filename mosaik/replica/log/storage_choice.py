@@ -10,7 +10,7 @@ from typing import Final, cast
 from mosaik.errors import ConfigError
 from mosaik.replica.node import HostNode
 from mosaik.storage import Store
-from mosaik.storage.adapter.builtin import is_native
+from mosaik.storage.adapter.packed import is_unmodified
 from mosaik.storage.adapter.plugin import instance_url
 from mosaik.storage.protocol import AnyStorage, require_storage
 from mosaik.storage.server_url import SQLAlchemyEngine, engine_url
@@ -28,6 +28,8 @@ class StorageChoice:
 
     storage: str | StorageURL | AnyStorage | Store | None = None
     allow_volatile: bool = False
+    #: The object to open, if ``storage`` is its URL.
+    instance: AnyStorage | None = None
 
     @classmethod
     def checked(
@@ -36,7 +38,7 @@ class StorageChoice:
         *,
         allow_volatile: bool,
     ) -> StorageChoice:
-        """Validate an argument of ``with_log_storage``. A built-in `Storage` is replaced by its URL."""
+        """Validate an argument of ``with_log_storage``. A `LogStore` without overrides goes by its URL."""
         if isinstance(storage, str | Store):
             if storage == "":
                 raise ConfigError(
@@ -48,8 +50,9 @@ class StorageChoice:
         storage = cast("AnyStorage", storage)
         _require_instance(storage)
         require_storage(storage)
-        if is_native(storage):
-            storage = storage.url.text(password=True) if storage.durable else MEMORY
+        if is_unmodified(storage):
+            name = storage.url.text(password=True) if storage.durable else MEMORY
+            return cls(name, allow_volatile=allow_volatile, instance=storage)
         return cls(storage, allow_volatile=allow_volatile)
 
     def resolve(self, node: HostNode) -> StorageChoice:

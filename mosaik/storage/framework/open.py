@@ -21,7 +21,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from glob import escape
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from mosaik._system.descriptors import track_files
 from mosaik._system.file_lock import FileLock, LockHeld
@@ -50,17 +50,6 @@ from mosaik.storage.url import StorageURL
 #: per-process tables of open files, as SQLite does for its locks. The fork copied those tables, so
 #: this process can never use these stores.
 _inherited_locks: Final[set[Path]] = set()
-
-
-class EngineWrapper(Engine, Protocol):
-    """An `Engine` that stands in front of another from its opening on, and closes it."""
-
-    #: Set by the framework. True if the data reaches the wrapper encrypted.
-    is_encrypted: bool
-
-    def connect(self, connect: Callable[[], Engine]) -> Engine:
-        """Open the inner engine with this function, and return it."""
-        ...
 
 
 class StoreLock(FileLock):
@@ -226,7 +215,6 @@ def open_engine_store(
     remote_watermark: Path | None = None,
     is_engine_file: Callable[[Path], bool] = lambda _: False,
     place: EnginePlace | None = None,
-    wrapper: EngineWrapper | None = None,
 ) -> EngineStore:
     """Open an `EngineStore` without sharing it in this process.
 
@@ -242,15 +230,12 @@ def open_engine_store(
         lock = StoreLock(sidecars.lock) if sidecars is not None else None
         if lock is not None:
             held.callback(lock.release)
-        engine = register_engine(wrapper.connect(connect) if wrapper else connect())
-        inner = wrapper or engine
-        undo.callback(close_engine, inner)
+        engine = register_engine(connect())
+        undo.callback(close_engine, engine)
         sync_failure = _sync(engine, mark, url)
         is_new = sync_failure.is_untrusted and engine.meta(STORE_KEY) is None
         keys = keys_for(engine, url)
-        if wrapper is not None:
-            wrapper.is_encrypted = bool(keys)
-        readable = EncryptedEngine(inner, keys, peer, url) if keys else inner
+        readable = EncryptedEngine(engine, keys, peer, url) if keys else engine
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, HasEpoch):
             metadata, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)

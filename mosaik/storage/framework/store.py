@@ -52,7 +52,6 @@ from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import (
     INTERRUPTS,
-    Adapter,
     Bounded,
     Change,
     Decoders,
@@ -60,6 +59,7 @@ from mosaik.storage.engine import (
     Fences,
     HasEpoch,
     Rewrites,
+    WritesBatches,
 )
 from mosaik.storage.framework.batch import BatchPlan, plan_batch
 from mosaik.storage.framework.catalog import LogCatalog, record_suspect_range
@@ -123,8 +123,8 @@ class EngineStore:
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine
         self.remote: Final = engine if isinstance(engine, HasEpoch) else None
-        #: See `Adapter.decoders`. Other engines do not read it.
-        self.decoders: Final = engine.decoders if isinstance(engine, Adapter) else Decoders()
+        #: See `WritesBatches.decoders`. Other engines do not read it.
+        self.decoders: Final = engine.decoders if isinstance(engine, WritesBatches) else Decoders()
         self.key: Final = key
         self._watermark = watermark
         self._on_release = released

@@ -35,7 +35,7 @@ from mosaik.replica.log import io, repair_fetch
 from mosaik.replica.log.io import LogIO
 from mosaik.replica.requests import queue
 from mosaik.storage import LogIdentity
-from mosaik.storage.backends.memory.engine import MemoryEngine
+from mosaik.storage.backends.memory.store import InMemoryLogStore
 from mosaik.storage.framework.state import LogSlot
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle
@@ -408,13 +408,13 @@ async def test_sole_member_ends_when_its_volatile_store_reopens_empty(
     group = stage.with_consensus_config(ConsensusConfig(bootstrap_delay=0.1)).join()
     await group.when().online()
     await group.execute(Counter.Increment(1))
-    commit = MemoryEngine.commit
+    commit = InMemoryLogStore.backend_commit
 
     def fails(*_: object) -> None:
-        monkeypatch.setattr(MemoryEngine, "commit", commit)
+        monkeypatch.setattr(InMemoryLogStore, "backend_commit", commit)
         raise MemoryError("planted by the test")
 
-    monkeypatch.setattr(MemoryEngine, "commit", fails)
+    monkeypatch.setattr(InMemoryLogStore, "backend_commit", fails)
     with pytest.raises(GroupTerminated, match="no member has it"):
         await group.execute(Counter.Increment(1000))
     await group.close()

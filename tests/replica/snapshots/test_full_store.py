@@ -14,7 +14,7 @@ from mosaik.errors import StorageFull
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.storage import Change
 from mosaik.storage.backends.free_space import segment_bytes
-from mosaik.storage.backends.sqlite.engine import SqliteEngine
+from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.replica.snapshots.harness import AnyGroup, files, pruned_index, running
 from tests.waiting import until
@@ -100,16 +100,16 @@ async def test_recorded_snapshot_is_used_before_new_one_is_taken(tmp_path: Path)
 async def test_node_that_cannot_free_space_goes_offline(
     tmp_path: Path, enabled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    commit, used = SqliteEngine.commit, 0
+    commit, used = SqliteLogStore.backend_commit, 0
 
-    def commit_until_full(engine: SqliteEngine, changes: Sequence[Change]) -> None:
+    def commit_until_full(engine: SqliteLogStore, changes: Sequence[Change]) -> None:
         nonlocal used
         used += segment_bytes(changes)
         if used > 1 << 20:
             raise StorageFull("the disk is full")
         commit(engine, changes)
 
-    monkeypatch.setattr(SqliteEngine, "commit", commit_until_full)
+    monkeypatch.setattr(SqliteLogStore, "backend_commit", commit_until_full)
     url = f"sqlite:///{tmp_path}/log.db" if enabled else small_map(tmp_path)
     async with running(tmp_path, Tally(), url, enabled=enabled) as group:
         adding = asyncio.create_task(add(group, 240))

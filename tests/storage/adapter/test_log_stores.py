@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Callable
 from contextlib import closing
 from importlib.metadata import entry_points
 from pathlib import Path
@@ -17,42 +16,20 @@ from mosaik._system.paths import to_url_path
 from mosaik.errors import ConfigError, StorageError, StorageLocked, StorageMismatch
 from mosaik.storage import (
     Batch,
-    InMemoryLogStore,
     LmdbLogStore,
     RocksDbLogStore,
     SqliteLogStore,
     Storage,
-    list_backends,
     open_storage,
 )
 from mosaik.storage.adapter.engine import WINDOW
 from mosaik.storage.protocol import command_type_of
+from tests.storage.adapter.log_stores import CLASSES, append, make
 from tests.storage.adapter.stores import AdaptedLmdb
-from tests.storage.support import PEER, entries, identity
+from tests.storage.support import PEER
 
 A = TypeVar("A")
 B = TypeVar("B")
-CLASSES: dict[str, Callable[[Path], Storage[Any]]] = {
-    "memory": lambda _: InMemoryLogStore(),
-    "sqlite": SqliteLogStore,
-    "lmdb": LmdbLogStore,
-    "rocksdb": RocksDbLogStore,
-}
-
-
-def make(scheme: str, path: Path) -> Storage[Any]:
-    backend = next(each for each in list_backends() if each.scheme == scheme)
-    if not backend.importable:
-        pytest.skip(backend.problem)
-    return CLASSES[scheme](path)
-
-
-def append(where: str | Storage[Any], count: int) -> int:
-    with closing(open_storage(where, peer=PEER)) as store:
-        log = store.log(identity())
-        log.append(entries(count, log.last_id))
-        assert log.get_range(1, 99) == entries(log.last_id.index)
-        return log.last_id.index
 
 
 @pytest.mark.slow_variants

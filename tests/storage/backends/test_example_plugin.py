@@ -99,7 +99,7 @@ def test_example_package_passes_its_own_tests() -> None:
         "-q",
         "-p",
         "no:cacheprovider",
-        "tests/test_engine.py",
+        "tests/test_store.py",
     ]
     done = subprocess.run(
         command, cwd=example_plugin.PACKAGE, capture_output=True, text=True, timeout=50, check=False
@@ -113,5 +113,5 @@ def test_example_package_depends_only_on_mosaik(installed: Path) -> None:
         line for line in metadata.read_text().splitlines() if line.startswith("Requires-Dist")
     ]
     assert [line for line in required if "extra ==" not in line] == [
-        "Requires-Dist: mosaik-raft>=0.9"
+        "Requires-Dist: mosaik-raft>=0.14.0.dev0"
     ]

@@ -18,10 +18,10 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage import EnginePlugin, Location, StorageURL, Store
-from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.framework.open import open_engine_store
 from mosaik.storage.framework.pool import share
 from mosaik.storage.framework.store import EngineStore
+from tests.storage.memory_engine import MemoryEngine
 from tests.storage.support import OTHER, PEER, Disk, DiskEngine, entries, identity
 
 

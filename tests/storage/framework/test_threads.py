@@ -12,9 +12,9 @@ import pytest
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change
-from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.framework.open import open_engine_store
 from mosaik.storage.framework.store import EngineStore
+from tests.storage.memory_engine import MemoryEngine
 from tests.storage.support import PEER, end_of, entries, identity
 
 

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from mosaik.errors import CorruptEntry, StorageMismatch
 from mosaik.primitives.encryption import Keys, keys_in_use, require_key
 from mosaik.storage.contract import Description
-from mosaik.storage.engine import Adapter, Change, Engine
+from mosaik.storage.engine import Adapter, Change, Engine, WritesBatches
 from mosaik.storage.framework.fork_safety import close_engine
 from mosaik.storage.framework.format.metadata import STORE_KEY, store_metadata_codec
 from mosaik.storage.framework.format.segments import (
@@ -66,7 +66,7 @@ class EncryptedEngine:
         self._peer: Final = peer
         self._url: Final = url
         self._holds_single_entries: Final = isinstance(inner, Adapter)
-        if isinstance(inner, Adapter):
+        if isinstance(inner, WritesBatches):
             inner.is_encrypted = True
 
     def sync(self) -> None:

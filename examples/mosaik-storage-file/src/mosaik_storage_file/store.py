@@ -1,4 +1,4 @@
-"""A storage engine for mosaik in one append-only file.
+"""A log store for mosaik in one append-only file.
 
 Each commit is one *frame*, which holds all its changes, including truncation and pruning, with a
 checksum and a sequence number. The frame is appended and synced. Opening reads the file once and
@@ -13,7 +13,7 @@ with a random marker that is unique to the file, so that data inside a segment c
 for a frame.
 
 For the same reason, only the last frame can be readable without being on disk: after a failed sync
-the kernel considers its pages clean, and no later sync writes them. `sync` therefore rewrites that
+the kernel considers its pages clean, and no later sync writes them. `backend_sync` therefore rewrites that
 frame. It then appends an empty frame, so that later corruption of the frame is not mistaken for a
 torn write. A clean close appends one too.
 """
@@ -35,9 +35,18 @@ from zlib import crc32
 import msgspec
 
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch
-from mosaik.storage import Capability, Change, Description, Size
+from mosaik.storage import (
+    BackendSpec,
+    Capability,
+    Change,
+    Description,
+    Layout,
+    Location,
+    LogStore,
+    Size,
+)
 
-__all__ = ["CAPABILITIES", "FileEngine", "FileOptions"]
+__all__ = ["CAPABILITIES", "FileLogStore", "FileOptions"]
 
 _SYNC: Final = "fdatasync" if hasattr(os, "fdatasync") else "fsync"
 #: On macOS, a plain sync leaves the data in the drive's cache.
@@ -87,168 +96,180 @@ class _Log:
         del self.firsts[start:stop]
 
 
-class FileEngine:
-    """An implementation of `mosaik.storage.Engine` on the file ``path``."""
+class FileLogStore(LogStore):
+    """A `Storage` in one file: ``FileLogStore(path, compact_at=3)`` or ``file:///path?compact_at=3``."""
 
-    def __init__(self, path: Path, options: FileOptions, url: str) -> None:
-        self._path = path
-        self._new = path.with_name(path.name + ".new")
-        self._url = url
-        self._options = options
-        self._logs: dict[bytes, _Log] = {}
-        self._file = -1
-        self._marker = b""
-        self._number = self._last = self._end = self._limit = 0
-        self._synced = False  # the last frame is known to be complete and synced
-        self._torn = False  # the remains of an unacknowledged frame follow it
+    backend_spec = BackendSpec(
+        scheme="file",
+        options=FileOptions,
+        layout=Layout.FILE,
+        suffix=".log",
+        capabilities=CAPABILITIES,
+    )
+
+    def backend_open(self, location: Location, options: FileOptions) -> None:
+        path = location.path
+        assert path is not None, "Layout.FILE always provides a path"
+        self.__path = path
+        self.__new = path.with_name(path.name + ".new")
+        self.__url = location.url.text()
+        self.__options = options
+        self.__logs: dict[bytes, _Log] = {}
+        self.__file = -1
+        self.__marker = b""
+        self.__number = self.__last = self.__end = self.__limit = 0
+        self.__synced = False  # the last frame is known to be complete and synced
+        self.__torn = False  # the remains of an unacknowledged frame follow it
         try:
             if not path.exists():
-                self._rewrite()
-            self._load()
+                self.__rewrite()
+            self.__load()
         except BaseException:  # close the file on any failure
-            self._release()
+            self.__release()
             raise
 
-    def sync(self) -> None:
-        _sync_directory(self._path.parent)  # a process may have died between rename and sync
-        self._write(os.pread(self._file, self._end - self._last, self._last), self._last)
-        getattr(os, _SYNC)(self._file)
+    def backend_sync(self) -> None:
+        _sync_directory(self.__path.parent)  # a process may have died between rename and sync
+        self.__write(os.pread(self.__file, self.__end - self.__last, self.__last), self.__last)
+        getattr(os, _SYNC)(self.__file)
         with suppress(StorageFull):  # a full store can still be read
-            self._append(_encode(()))
+            self.__append(_encode(()))
 
-    def logs(self) -> list[bytes]:
-        return [key for key, log in self._logs.items() if log.meta]
+    def backend_logs(self) -> list[bytes]:
+        return [key for key, log in self.__logs.items() if log.meta]
 
-    def meta(self, log: bytes) -> bytes | None:
-        return self._logs.get(log, _Log()).meta or None
+    def backend_meta(self, log: bytes) -> bytes | None:
+        return self.__logs.get(log, _Log()).meta or None
 
-    def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        index = self._logs.get(log, _Log())
+    def backend_segments(
+        self, log: bytes, first: int, last: int, limit: int
+    ) -> list[tuple[int, bytes]]:
+        index = self.__logs.get(log, _Log())
         found: list[tuple[int, bytes]] = []
         at = max(0, bisect_right(index.firsts, first) - 1)
         while at < len(index.firsts) and not (found and (index.firsts[at] > last or limit <= 0)):
-            found.append(self._segment(index, index.firsts[at]))
+            found.append(self.__segment(index, index.firsts[at]))
             limit -= len(found[-1][1])
             at += 1
         return found
 
-    def last_segment(self, log: bytes) -> tuple[int, bytes] | None:
-        index = self._logs.get(log)
-        return self._segment(index, index.firsts[-1]) if index and index.firsts else None
+    def backend_last_segment(self, log: bytes) -> tuple[int, bytes] | None:
+        index = self.__logs.get(log)
+        return self.__segment(index, index.firsts[-1]) if index and index.firsts else None
 
-    def _segment(self, log: _Log, first: int) -> tuple[int, bytes]:
+    def __segment(self, log: _Log, first: int) -> tuple[int, bytes]:
         at, size = log.extents[first]
-        return first, os.pread(self._file, size, at)
+        return first, os.pread(self.__file, size, at)
 
-    def commit(self, changes: Sequence[Change]) -> None:
-        if self._end > self._limit:
-            self._compact()
+    def backend_commit(self, changes: Sequence[Change]) -> None:
+        if self.__end > self.__limit:
+            self.__compact()
         body = _encode(changes)
         if any(change.segments for change in changes):
-            space = os.fstatvfs(self._file)
+            space = os.fstatvfs(self.__file)
             if space.f_bavail * space.f_frsize < len(body) + _RESERVE:
-                raise StorageFull("the disk is full", url=self._url)
-        self._apply(self._append(body), body)
+                raise StorageFull("the disk is full", url=self.__url)
+        self.__apply(self.__append(body), body)
         if any(change.drop or change.delete_below for change in changes):
-            self._limit = 0  # The next commit checks whether to compact.
+            self.__limit = 0  # The next commit checks whether to compact.
 
-    def describe(self) -> Description:
+    def backend_describe(self) -> Description:
         return Description(
-            url=self._url,
+            url=self.__url,
             engine="file 1",
             capabilities=CAPABILITIES,
             settings={"sync": _SYNC},
         )
 
-    def close(self) -> None:
-        if self._synced:
+    def backend_close(self) -> None:
+        if self.__synced:
             with suppress(OSError, StorageFull):  # this frame is optional
-                self._append(_encode(()))
-        self._release()
+                self.__append(_encode(()))
+        self.__release()
 
-    def _release(self) -> None:
-        file, self._file = self._file, -1
+    def __release(self) -> None:
+        file, self.__file = self.__file, -1
         if file >= 0:
             os.close(file)
 
-    def _append(self, body: bytes) -> int:
+    def __append(self, body: bytes) -> int:
         """Append a frame, sync it, and return the offset of its body.
 
         After `StorageFull` the file is unchanged. After any other error its state is unknown, and
         the framework poisons the store.
         """
-        self._synced = False
+        self.__synced = False
         try:
-            if self._torn:
-                os.ftruncate(self._file, self._end)
-                self._torn = False
-            self._write(_frame(self._marker, self._number + 1, body), self._end)
+            if self.__torn:
+                os.ftruncate(self.__file, self.__end)
+                self.__torn = False
+            self.__write(_frame(self.__marker, self.__number + 1, body), self.__end)
         except OSError as error:
             if error.errno not in _NO_SPACE:
                 raise
-            os.ftruncate(self._file, self._end)
-            self._synced = True
-            raise StorageFull("the disk is full", url=self._url) from error
-        getattr(os, _SYNC)(self._file)
-        self._synced = True
-        return self._advance(body)
+            os.ftruncate(self.__file, self.__end)
+            self.__synced = True
+            raise StorageFull("the disk is full", url=self.__url) from error
+        getattr(os, _SYNC)(self.__file)
+        self.__synced = True
+        return self.__advance(body)
 
-    def _write(self, data: bytes, at: int) -> None:
-        if os.pwrite(self._file, data, at) < len(data):
+    def __write(self, data: bytes, at: int) -> None:
+        if os.pwrite(self.__file, data, at) < len(data):
             raise OSError(errno.ENOSPC, "short write")
 
-    def _advance(self, body: bytes) -> int:
-        self._number += 1
-        self._last, self._end = self._end, self._end + _FRAME.size + len(body)
-        return self._end - len(body)
+    def __advance(self, body: bytes) -> int:
+        self.__number += 1
+        self.__last, self.__end = self.__end, self.__end + _FRAME.size + len(body)
+        return self.__end - len(body)
 
-    def _load(self) -> None:
+    def __load(self) -> None:
         """Open the file and build the index."""
-        self._file = os.open(self._path, os.O_RDWR)
-        self._synced = False
-        self._number, self._last, self._end = 0, _HEADER_SIZE, _HEADER_SIZE
-        self._logs.clear()
-        header = os.pread(self._file, _HEADER_SIZE, 0)
-        self._marker = header[_FRAME.size :]
-        if header[8:] != _frame(_NAME, 0, self._marker)[8:]:
-            raise CorruptEntry(0, "the header of the file is corrupt", url=self._url)
+        self.__file = os.open(self.__path, os.O_RDWR)
+        self.__synced = False
+        self.__number, self.__last, self.__end = 0, _HEADER_SIZE, _HEADER_SIZE
+        self.__logs.clear()
+        header = os.pread(self.__file, _HEADER_SIZE, 0)
+        self.__marker = header[_FRAME.size :]
+        if header[8:] != _frame(_NAME, 0, self.__marker)[8:]:
+            raise CorruptEntry(0, "the header of the file is corrupt", url=self.__url)
         if not header.startswith(_NAME):
             raise StorageMismatch(
-                f"{self._path} has the unsupported format {header[:8]!r}", url=self._url
+                f"{self.__path} has the unsupported format {header[:8]!r}", url=self.__url
             )
-        while (frame := self._frame_at(self._end)) and frame[0] == self._number + 1:
-            self._apply(self._advance(frame[1]), frame[1])
-        if self._has_later_frame():
-            reason = f"the file is corrupt at byte {self._end}, and intact frames follow"
-            raise CorruptEntry(0, reason, url=self._url)
-        self._torn = os.fstat(self._file).st_size > self._end
-        self._limit = self._size_limit()
+        while (frame := self.__frame_at(self.__end)) and frame[0] == self.__number + 1:
+            self.__apply(self.__advance(frame[1]), frame[1])
+        if self.__has_later_frame():
+            reason = f"the file is corrupt at byte {self.__end}, and intact frames follow"
+            raise CorruptEntry(0, reason, url=self.__url)
+        self.__torn = os.fstat(self.__file).st_size > self.__end
+        self.__limit = self.__size_limit()
 
-    def _frame_at(self, at: int) -> tuple[int, bytes] | None:
+    def __frame_at(self, at: int) -> tuple[int, bytes] | None:
         """Return the sequence number and body of the frame at this offset, or None if it is not intact."""
-        head = os.pread(self._file, _FRAME.size, at)
-        if len(head) < _FRAME.size or not head.startswith(self._marker):
+        head = os.pread(self.__file, _FRAME.size, at)
+        if len(head) < _FRAME.size or not head.startswith(self.__marker):
             return None
         _, _, number, length = _FRAME.unpack(head)
-        if length > os.fstat(self._file).st_size - at - _FRAME.size:
+        if length > os.fstat(self.__file).st_size - at - _FRAME.size:
             return None
-        body = os.pread(self._file, length, at + _FRAME.size)
-        return (number, body) if _frame(self._marker, number, body).startswith(head) else None
+        body = os.pread(self.__file, length, at + _FRAME.size)
+        return (number, body) if _frame(self.__marker, number, body).startswith(head) else None
 
-    def _has_later_frame(self) -> bool:
+    def __has_later_frame(self) -> bool:
         """Return whether an intact frame follows the unreadable part of the file."""
-        rest = os.pread(self._file, os.fstat(self._file).st_size - self._end, self._end)
-        starts = (found.start() for found in re.finditer(re.escape(self._marker), rest))
-        frames = (self._frame_at(self._end + start) for start in starts)
-        return any(frame is not None and frame[0] > self._number for frame in frames)
+        rest = os.pread(self.__file, os.fstat(self.__file).st_size - self.__end, self.__end)
+        starts = (found.start() for found in re.finditer(re.escape(self.__marker), rest))
+        frames = (self.__frame_at(self.__end + start) for start in starts)
+        return any(frame is not None and frame[0] > self.__number for frame in frames)
 
-    def _apply(self, start: int, body: bytes) -> None:
+    def __apply(self, start: int, body: bytes) -> None:
         """Update the index from a frame whose body is at offset ``start``."""
         size = int.from_bytes(body[:4])
         at = start + 4 + size
         encoded = msgspec.msgpack.decode(body[4 : 4 + size], type=list[_EncodedChange])
         for key, drop, above, below, meta, sizes in encoded:
-            log = self._logs.setdefault(key, _Log())
+            log = self.__logs.setdefault(key, _Log())
             if drop:
                 log.remove(0)
             if above is not None:
@@ -260,48 +281,48 @@ class FileEngine:
                 at += length
             log.meta = log.meta if meta is None else meta
             if not (log.meta or log.firsts):
-                del self._logs[key]
+                del self.__logs[key]
 
-    def _size_limit(self) -> int:
+    def __size_limit(self) -> int:
         """Return the file size above which the file should be compacted."""
-        logs = self._logs.values()
+        logs = self.__logs.values()
         live = sum(len(log.meta) + sum(size for _, size in log.extents.values()) for log in logs)
-        return max(self._options.compact_above, int(self._options.compact_at * live))
+        return max(self.__options.compact_above, int(self.__options.compact_at * live))
 
-    def _compact(self) -> None:
+    def __compact(self) -> None:
         """Compact the file if needed. This runs before a commit, and is postponed if the disk is full."""
-        self._limit = self._size_limit()
-        if self._end <= self._limit:
+        self.__limit = self.__size_limit()
+        if self.__end <= self.__limit:
             return
         try:
-            self._rewrite()
+            self.__rewrite()
         except OSError as error:
-            self._new.unlink(missing_ok=True)
+            self.__new.unlink(missing_ok=True)
             if error.errno not in _NO_SPACE:
                 raise
-            self._limit = 2 * self._end
+            self.__limit = 2 * self.__end
         else:
-            self._release()
-            _sync_directory(self._path.parent)
-            self._load()
+            self.__release()
+            _sync_directory(self.__path.parent)
+            self.__load()
 
-    def _rewrite(self) -> None:
+    def __rewrite(self) -> None:
         """Write the live data to a new file, sync it, and rename it over the old one."""
         marker = os.urandom(8)
-        descriptor = os.open(self._new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        descriptor = os.open(self.__new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with open(descriptor, "wb") as file:
             file.write(_frame(_NAME, 0, marker))
-            frames = enumerate(self._live_changes(), 1)
+            frames = enumerate(self.__live_changes(), 1)
             file.writelines(_frame(marker, number, _encode([change])) for number, change in frames)
             file.flush()
             os.fsync(file.fileno())
-        self._new.rename(self._path)
+        self.__new.rename(self.__path)
 
-    def _live_changes(self) -> Iterator[Change]:
-        for key, log in self._logs.items():
+    def __live_changes(self) -> Iterator[Change]:
+        for key, log in self.__logs.items():
             yield Change(log=key, meta=log.meta)
             for at in range(0, len(log.firsts), 16):
-                segments = [self._segment(log, first) for first in log.firsts[at : at + 16]]
+                segments = [self.__segment(log, first) for first in log.firsts[at : at + 16]]
                 yield Change(log=key, segments=segments)
 
 

@@ -1,28 +1,44 @@
-"""A subclass of a built-in store that overrides `open`, `write` or `close`."""
+"""A `LogStore` that mosaik runs: objects, patches, and subclasses that override its methods."""
 
 import errno
+import pickle
 import threading
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from mosaik.errors import (
     ConfigError,
+    MosaikError,
     StorageFull,
     StorageMismatch,
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.machines import Counter
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.storage import Batch, SqliteLogStore, open_existing, open_storage
-from mosaik.storage.adapter.plugin import instance_url
-from mosaik.storage.backends.sqlite.engine import SqliteEngine
-from tests.storage.adapter.test_log_stores import append
+from mosaik.storage import (
+    BackendSpec,
+    Batch,
+    InMemoryLogStore,
+    Layout,
+    SqliteLogStore,
+    StorageURL,
+    open_existing,
+    open_storage,
+)
+from mosaik.storage.adapter.engine import WINDOW
+from mosaik.storage.adapter.plugin import instance_url, plugin_of_class
+from mosaik.storage.protocol import METHODS
+from tests.storage.adapter.log_stores import CLASSES, append, make
 from tests.storage.support import PEER, entries, identity
+from tests.support.members import Members
 
 Write = Callable[[Batch[str]], None]
 Hook = Callable[[Write, Batch[str]], None]
@@ -220,8 +236,137 @@ def test_failed_commit_can_be_neither_hidden_nor_retried(
     with closing(open_storage(observer, peer=PEER)) as store:
         log = store.log(identity())
         observer.hook = retries
-        monkeypatch.setattr(SqliteEngine, "commit", fail)
+        monkeypatch.setattr(SqliteLogStore, "backend_commit", fail)
         with pytest.raises(StoragePoisoned):
             log.append(entries(1))
         assert "the sync failed" in str(store.poisoned)
     assert len(attempts) == 1
+
+
+def test_subclass_cannot_replace_the_commit_by_accident(tmp_path: Path) -> None:
+    cls = type("Audited", (SqliteLogStore,), {"backend_commit": print})
+    with pytest.raises(ConfigError, match="rename it"):
+        append(cls(tmp_path / "log"), 1)
+
+
+def test_close_has_no_effect_on_a_store_in_use(tmp_path: Path) -> None:
+    plain = SqliteLogStore(tmp_path / "log")
+    with open_storage(plain, peer=PEER) as store:
+        plain.close()
+        store.log(identity()).append(entries(1))
+
+
+@pytest.mark.parametrize("scheme", CLASSES)
+async def test_fault_patched_into_write_of_a_running_group_fires(
+    members: Members, scheme: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = make(scheme, tmp_path / "log")
+    (member,) = await members.form(1, storage=store)
+    write = Mock(side_effect=OSError("injected"))
+    monkeypatch.setattr(store, "write", write)
+    with pytest.raises(MosaikError):
+        await member.group.execute(Counter.Increment(7), timeout=0.5)
+    seen = [command for call in write.call_args_list for _, command in call.args[0].commands()]
+    assert Counter.Increment(7) in seen
+
+
+@pytest.mark.parametrize("scheme", CLASSES)
+@pytest.mark.parametrize("reads", [False, True])
+def test_subclass_may_use_every_name_that_a_backend_uses_inside(
+    scheme: str, reads: bool, tmp_path: Path
+) -> None:
+    used = make(scheme, tmp_path / "used")
+    append(used, 1)
+    base: Any = type(used)
+    words = {name.rpartition("__")[2].removeprefix("backend_") for name in dir(used)}
+    words = {word.lstrip("_") for word in words} - {"", "backend_use", "abc_impl", "is_protocol"}
+    taken = {*METHODS, "url", "path", "options", "durable"}
+    names = {"connect", *words, *(f"_{word}" for word in words)} - taken
+    assert {"commit", "sync", "describe", "_url"} <= names
+
+    def state(self: object) -> object:
+        return base.state(self)
+
+    own = Mock(side_effect=AssertionError)
+    cls = type("Own", (base,), dict.fromkeys(names, own) | ({"state": state} if reads else {}))
+    store = cls(tmp_path / "log") if used.durable else cls()
+    assert [append(store, 1), append(store, 1)] == [1, 2 if used.durable else 1]
+    assert [name for name in names if getattr(store, name) is not own] == []
+    assert not own.mock_calls
+
+
+@pytest.mark.parametrize("scheme", CLASSES)
+def test_store_in_use_pickles_as_a_closed_one(scheme: str, tmp_path: Path) -> None:
+    store = make(scheme, tmp_path / "log")
+    with open_storage(store, peer=PEER):
+        copy = pickle.loads(pickle.dumps(store))
+    assert vars(copy) == vars(make(scheme, tmp_path / "log"))
+
+
+def test_memory_store_that_is_in_use_keeps_its_data_when_opened_again() -> None:
+    memory = InMemoryLogStore[str]()
+    with open_storage(memory, peer=PEER) as store:
+        log = store.log(identity())
+        log.append(entries(3))
+        assert append(memory, 1) == 1
+        store.verify(log)
+    memory.open()
+    memory.write(Batch(state=b"direct"))
+    assert append(memory, 1) == 1
+    assert memory.state() == b"direct"
+
+
+def test_batch_that_is_passed_on_twice_is_committed_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def repeats(write: Write, batch: Batch[str]) -> None:
+        write(batch)
+        write(batch)
+
+    observer = Observer(tmp_path / "log")
+    observer.hook = repeats
+    commit = Mock(wraps=observer.backend_commit)
+    monkeypatch.setattr(observer, "backend_commit", commit)
+    append(observer, 1)
+    assert commit.call_count == len(observer.batches) > 0
+
+
+@pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])
+def test_rewrite_erases_only_deleted_entries_in_the_plain_layout(
+    scheme: str, tmp_path: Path
+) -> None:
+    def holds_secret() -> bool:
+        return any(b"secret" in each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
+
+    kept = [(index, bytes(1 << 19)) for index in [*range(2, 6), WINDOW, (1 << 63) - 1]]
+    store: Any = make(scheme, tmp_path / "log")
+    store.open()
+    with closing(store):
+        store.write(Batch(entries=[(1, b"secret" * 9999), *kept], state=b"1"))
+        store.write(Batch(delete=[(1, 1)], state=b"2"))
+        store.rewrite()
+        assert all(store.read(index, index) == [(index, data)] for index, data in kept)
+        assert store.state() == b"2"
+    assert not holds_secret()
+
+
+def test_backend_that_cannot_rewrite_does_not_offer_it() -> None:
+    assert vars(InMemoryLogStore)["rewrite"] is None
+
+
+def test_url_of_a_server_constructs_the_class_with_its_address_and_options() -> None:
+    class Options(msgspec.Struct, frozen=True):
+        pool: int = 1
+
+    class Remote(InMemoryLogStore[str]):
+        durable = True
+        backend_spec = BackendSpec(scheme="remote", options=Options, layout=Layout.NO_FILES)
+
+        def __init__(self, url: str, **options: str) -> None:
+            super(InMemoryLogStore, self).__init__(url, **options)
+            made.append(self)
+
+    made: list[Remote] = []
+    url = StorageURL.parse("remote://app:word@db/log?pool=2")
+    plugin_of_class("remote", Remote).open(url, Options(2), data_dir=None, peer=PEER).close()
+    assert [(each.url, each.path) for each in made] == [(url, None)]
