@@ -37,6 +37,7 @@ from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.replica.telemetry.limits import LimitReport, NodeLimits
 from mosaik.services.backup.online import stream_groups
 from mosaik.services.backup.service import SHIPPER, prepare_shipper
+from mosaik.services.disk_room import DISK_ROOM, DiskRoom
 from mosaik.services.leadership import LeaderMover
 from mosaik.services.purge.member import PURGER, Purger
 from mosaik.services.server.acceptor import ClientAcceptor
@@ -229,6 +230,7 @@ class Groups:
         services: dict[str, Service] = {PURGER: Purger(running, self._open_logs)}
         if build_shipper is not None:
             services[SHIPPER] = build_shipper(running)
+        services[DISK_ROOM] = DiskRoom(running, self._active.values())
         return services
 
     def _open_logs(self) -> list[OpenedLog | None]:

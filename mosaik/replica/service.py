@@ -1,6 +1,7 @@
 """`Service`: work that accompanies a replica, and that the replica does not know by name."""
 
 from dataclasses import dataclass
+from math import inf
 
 from mosaik.errors import StorageError
 from mosaik.replica.log.earlier_cluster import Search
@@ -18,6 +19,8 @@ class LogHold:
 
     limit: int
     after: int = 0
+    #: The bytes that the disk can spare for them. It only lowers the limit.
+    room: float = inf
 
 
 class Service:
@@ -44,6 +47,12 @@ class Service:
 
     def attach(self, opened: OpenedLog) -> None:
         """Start on an open log. After a failure of the store, this follows `detach` again."""
+
+    async def before_prune(self) -> None:
+        """Adjust the `LogHold`. A new snapshot is durable, and the log is about to be pruned."""
+
+    async def after_snapshot(self, *, is_full: bool) -> None:
+        """Follow a snapshot, or one that found no space. No other job on snapshots starts meanwhile."""
 
     def on_purge_state(self) -> None:
         """Look at the replicated `PurgeState`, which an entry or a snapshot may have changed."""

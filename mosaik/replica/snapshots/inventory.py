@@ -91,7 +91,7 @@ class Inventory:
         self._pending: list[SnapshotRef] = []
         self._pinned: list[SnapshotRef] = []
         self._clusters = clusters if clusters is not None else set[bytes]()
-        self._hold = hold
+        self.hold: Final = hold
         self._writers = 0
         self._deleting = asyncio.Lock()
         #: The index of each snapshot in the unpruned log, and the bytes applied up to it.
@@ -253,8 +253,8 @@ class Inventory:
         held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])
         interval = max(self._policy.size, self._policy.log_ratio * state_size)
         limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * interval)
-        if self._hold is not None:
-            target = self._limited(target, self._hold.after, applied_bytes - self._hold.limit)
+        if (hold := self.hold) is not None:
+            target = self._limited(target, hold.after, applied_bytes - min(hold.limit, hold.room))
         return self._limited(target, held, applied_bytes - limit)
 
     def _limited(self, target: int, held: int, oldest_bytes: float) -> int:

@@ -15,7 +15,8 @@ job at a time:
 * **A checkpoint** of a state in memory comes last; see `page_files`.
 
 When the log's store is full, `SnapshotManager.free_space` has the log pruned up to the recorded snapshot.
-If it is still full, a snapshot becomes due, and the next refusal prunes up to that one.
+If it is still full, a snapshot becomes due, and the next refusal prunes up to that one. Keeping room for
+that snapshot is the work of a service; see `mosaik.services.disk_room`.
 
 Jobs belong to one open log. When the log is closed, they are cancelled and awaited. A restore that
 was cancelled leaves the applier suspended, so the next open log starts with another restore.
@@ -34,6 +35,7 @@ from mosaik.errors import (
     MosaikError,
     SnapshotUnavailable,
     StorageError,
+    StorageFull,
     StorageUnavailable,
 )
 from mosaik.primitives.hard_state import SnapshotRef
@@ -239,6 +241,33 @@ class SnapshotManager:
         self._port.wake()
         return self._retry_timer is None
 
+    async def prune_to_recorded(self, *, force: bool) -> bool:
+        """Prune the log regardless of ``keep``, and return True once it has become shorter.
+
+        With ``force``, also ignore the backup and the members that are catching up.
+        """
+        inventory = self.inventory
+        may_prune = self._may_prune and self._machine.supports_snapshots
+        if inventory is None or self._applier.is_suspended or not may_prune:
+            return False
+        recorded = inventory.recorded
+        if recorded is None or inventory.is_recorded_invalid:
+            return False
+        index = index_of(recorded) if force else self._prunable(inventory, index_of(recorded))
+        if not inventory.pruned_index < index <= self._applier.applied:
+            return False
+        self._compact(recorded, index)
+        await inventory.wait_for_log(
+            lambda: inventory.pruned_index >= index or inventory.recorded != recorded
+        )
+        return inventory.pruned_index >= index
+
+    async def delete_unused(self) -> None:
+        """Delete the snapshots that nothing needs. Call it only within a job."""
+        inventory = self.inventory
+        if inventory is not None and inventory.can_delete and not self._port.fenced.value:
+            await self._clean(inventory)
+
     def require_inventory(self) -> Inventory:
         """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
         if self.inventory is not None:
@@ -255,7 +284,14 @@ class SnapshotManager:
         """
         inventory = self.require_inventory()
         async with inventory.writing():
-            local = await inventory.archive.write_raw(snapshot, blocks)
+            try:
+                local = await inventory.archive.write_raw(snapshot, blocks)
+            except StorageFull:
+                if (
+                    self._job is None and inventory is self.inventory
+                ):  # Or else at the next attempt.
+                    self._start(self._tell_services(is_full=True), "cleanup")
+                raise
             inventory.add_pending(local)
         if inventory is self.inventory:
             self._submit(SnapshotReceived(local))
@@ -512,8 +548,9 @@ class SnapshotManager:
             self._backoff.reset()
             self.last_error = ""
         # Also after a failure: the next attempt precedes any cleanup, and may need the space.
-        if inventory.can_delete and not self._port.fenced.value:
-            await self._clean(inventory)
+        await self.delete_unused()
+        if isinstance(outcome, SnapshotRef | StorageFull):
+            await self._tell_services(is_full=isinstance(outcome, StorageFull))
         for request in self._serving:
             if request.done():
                 continue
@@ -522,6 +559,10 @@ class SnapshotManager:
             else:
                 request.set_result(outcome)
         self._serving = []
+
+    async def _tell_services(self, *, is_full: bool) -> None:
+        for service in self._port.services:
+            await service.after_snapshot(is_full=is_full)
 
     @property
     def _may_prune(self) -> bool:
@@ -556,6 +597,8 @@ class SnapshotManager:
             if self.purge_index:
                 inventory.has_garbage = True  # In case that it is corrupt.
                 await inventory.archive.verify(snapshot)
+            for service in self._port.services:
+                await service.before_prune()
             inventory.add_pending(snapshot)
         if capture.digest is not None:
             self.digests.publish(last, capture.digest)
@@ -564,7 +607,7 @@ class SnapshotManager:
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size
         self._prune_target = target if self._may_prune else 0
-        prune_to = self._prunable(inventory)
+        prune_to = self._prunable(inventory, self._prune_target)
         self._compact(snapshot, prune_to)
         if not await inventory.wait_for_log(
             lambda: not inventory.is_pending(snapshot) and inventory.pruned_index >= prune_to
@@ -584,11 +627,9 @@ class SnapshotManager:
         message = f"{verb} snapshot at index {index} ({size} bytes) in {seconds:.2f} s{suffix}"
         self._port.activity.record(kind, message, index=index, size=size, seconds=round(seconds, 3))
 
-    def _prunable(self, inventory: Inventory) -> int:
+    def _prunable(self, inventory: Inventory, target: int) -> int:
         applied_bytes = self._applier.applied_bytes
-        return inventory.prunable(
-            self._prune_target, self._retain_index, applied_bytes, self._last_size
-        )
+        return inventory.prunable(target, self._retain_index, applied_bytes, self._last_size)
 
     def _compact(self, snapshot: SnapshotRef, prune_to: int) -> None:
         if self.inventory is not None:
@@ -600,7 +641,7 @@ class SnapshotManager:
     def _prune_released(self, inventory: Inventory) -> None:
         """Finish a prune that was held back, once the members have caught up."""
         target, recorded = self._prune_target, inventory.recorded
-        if not target or recorded is None or self._prunable(inventory) < target:
+        if not target or recorded is None or self._prunable(inventory, target) < target:
             return
         if any(index_of(each) >= target for each in inventory.valid):
             self._compact(recorded, target)

@@ -11,7 +11,7 @@ BACKUP_PROBLEMS: Final = {
         "warning",
         "The backup lacks the commands of the last {seconds:,.0f} s.",
         "Check the leader's log and its link to the backup. Until it has caught up, the members keep "
-        "those entries, up to [backup] hold.",
+        "those entries, up to [backup] hold and as far as their disks have room.",
     ),
     "backup_failing": (
         "warning",
@@ -23,7 +23,7 @@ BACKUP_PROBLEMS: Final = {
         "warning",
         "The backup cannot restore the indices {first:,} to {last:,}. Later ones are not affected.",
         "The log was pruned before it was shipped, or objects were deleted. To outlast a longer outage, "
-        "raise [backup] hold. Each member reports this for a day.",
+        "raise [backup] hold or enlarge the volume. Each member reports this for a day.",
     ),
     "backup_forked": (
         "critical",

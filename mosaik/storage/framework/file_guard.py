@@ -109,6 +109,11 @@ class FileGuard:
         self._directories = [HeldDirectory(path) for path in dict.fromkeys(paths)]
         self.later_copies = [each for each in self.copies() if each.suffix == LATER_SUFFIX]
 
+    @property
+    def file_bytes(self) -> int:
+        """The size of the files at the last check. It needs no mutex."""
+        return sum(each.st_size for each in self._seen.copy().values())
+
     def on_commit(self, changes: Sequence[Change]) -> None:
         for change in changes:
             self._latest = change

@@ -309,6 +309,11 @@ class EngineStore:
         """A directory on the volume that the store writes to, or None if it has no local files."""
         return self._watermark.path.parent if self._watermark is not None else None
 
+    @property
+    def file_bytes(self) -> int:
+        """The size of the store's files at the last `check`, as far as the engine lists them."""
+        return self._guard.file_bytes if self._guard is not None else 0
+
     def capacity(self) -> tuple[int, int]:
         """Return `Bounded.capacity`, or zeros if the engine has no limit of its own."""
         with self._lock, self.translate_errors():

@@ -1,4 +1,4 @@
-"""The machine of the run."""
+"""The machines of the runs."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -20,3 +20,11 @@ class Ledger(Machine, name="ledger"):
     @query
     def read(self) -> dict[int, str]:
         return dict(self.rows)
+
+
+class Files(Machine, name="files"):
+    rows: dict[int, bytes] = {}
+
+    @command
+    def put(self, number: int, data: bytes) -> None:
+        self.rows[number] = data

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import subprocess
-from collections.abc import Callable, Generator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Generator, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,29 +15,11 @@ from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from tests.storage.stores import child, require, url_of
 from tests.storage.support import PEER, entries, identity
+from tests.support.volumes import Resize, disk
 
 #: RocksDB's default write buffer is too large for the small disk.
 QUERY = {"rocksdb": "write_buffer=64KiB"}
 SIZE = 400
-Resize = Callable[[str], None]
-
-
-@contextmanager
-def disk(place: Path, size: str) -> Generator[Resize]:
-    """Mount a file system of this size, and yield a function that resizes it."""
-
-    def mount(*arguments: str) -> None:
-        subprocess.run(["mount", *arguments, str(place)], check=True, capture_output=True)
-
-    place.mkdir()
-    try:
-        mount("-t", "tmpfs", "-o", f"size={size}", "mosaik-test")
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip("only root can mount a small disk")
-    try:
-        yield lambda larger: mount("-o", f"remount,size={larger}")
-    finally:
-        subprocess.run(["umount", str(place)], check=True)
 
 
 @pytest.fixture

@@ -16,7 +16,8 @@ TEXTS: Final = {
     "disk_full": (
         "critical",
         "The disk is full, so this node accepts no writes.",
-        "Free some space or enlarge the volume. The node continues by itself.",
+        "Free some space or enlarge the volume. Once a snapshot fits, the node continues by itself, and "
+        "shrinks its store. Or move the log to another volume with `mosaik log copy`.",
     ),
     "store_unavailable": (
         "critical",
