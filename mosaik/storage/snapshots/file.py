@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
-from collections.abc import AsyncGenerator, AsyncIterable, Generator
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, cast
@@ -41,6 +42,9 @@ class FileSnapshotStore:
         self.directory = directory
         self._must_exist = must_exist
         self._url = str(StorageURL.from_path("file", directory))
+        #: Seconds for which a cancelled call waits for each file operation, which may take effect later.
+        #: With None it waits for the end, so that the caller knows what the directory holds.
+        self.cancel_wait: float | None = None
 
     @property
     def url(self) -> str:
@@ -56,24 +60,22 @@ class FileSnapshotStore:
         action = f"write snapshot {name}"
         try:
             with self._translate_errors(action):
-                await run_to_completion(run_io(self.directory, self._prepare_directory))
+                await self._finish(run_io(self.directory, self._prepare_directory))
             async with self._open(partial, "xb", action) as file:
                 unsynced = 0
                 async for block in blocks:  # Its errors are the caller's and are not translated.
                     with self._translate_errors(action):
                         unsynced += await file.write(block)
                         if unsynced >= _SYNC_INTERVAL:
-                            await run_to_completion(_sync(self.directory, file))
+                            await self._finish(_sync(self.directory, file))
                             unsynced = 0
                 with self._translate_errors(action):
-                    await run_to_completion(_sync(self.directory, file))
+                    await self._finish(_sync(self.directory, file))
             with self._translate_errors(action):
-                await run_to_completion(
-                    run_io(self.directory, lambda: rename_synced(partial, path))
-                )
+                await self._finish(run_io(self.directory, lambda: rename_synced(partial, path)))
         except BaseException:
             with suppress(OSError):
-                await run_to_completion(run_io(self.directory, partial.unlink))
+                await self._finish(run_io(self.directory, partial.unlink))
             raise
 
     async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
@@ -130,7 +132,7 @@ class FileSnapshotStore:
     async def _unlink(self, path: Path) -> None:
         # The directory is not synced: a file that returns after a power loss is deleted again.
         with self._translate_errors(f"delete snapshot {path.name}"):
-            await run_to_completion(run_io(self.directory, lambda: path.unlink(missing_ok=True)))
+            await self._finish(run_io(self.directory, lambda: path.unlink(missing_ok=True)))
 
     @asynccontextmanager
     async def _open(
@@ -147,13 +149,31 @@ class FileSnapshotStore:
 
         try:
             with self._translate_errors(action):
-                await run_to_completion(open_file())
+                await self._finish(open_file())
             yield opened[0]
         finally:
             # A complete file is already synced, so an error here concerns only discarded bytes.
             with suppress(OSError):
                 for file in opened:
-                    await run_to_completion(file.close())
+                    await self._finish(file.close())
+
+    async def _finish(self, operation: Awaitable[None]) -> None:
+        """Await a file operation, even in a cancelled task; see `cancel_wait`."""
+        if self.cancel_wait is None:
+            await run_to_completion(operation)
+            return
+        future, task = asyncio.ensure_future(operation), asyncio.current_task()
+        try:
+            if task is None or not task.cancelling():  # Otherwise this is the cleanup.
+                await asyncio.wait([future])
+        finally:
+            try:
+                await asyncio.wait([future], timeout=self.cancel_wait)
+            finally:
+                future.cancel()
+        if not future.done():
+            raise asyncio.CancelledError
+        future.result()
 
     @contextmanager
     def _translate_errors(self, action: str) -> Generator[None]:

@@ -102,6 +102,9 @@ class Shipper(Service):
         store = self._bucket.store
         #: Where the objects are, if that is a local directory.
         self.directory: Final = store.directory if isinstance(store, FileSnapshotStore) else None
+        if isinstance(store, FileSnapshotStore):
+            # `asyncio.run` waits for every task, so one that waits for a hung share prevents the exit.
+            store.cancel_wait = _BRIEF_WAIT
         #: It has all entries until the first listing.
         self._hold: Final = LogHold(settings.hold)
         schedule = self._schedule = Schedule.of(settings)

@@ -1,0 +1,88 @@
+"""A share that hangs must leave no task behind, because `asyncio.run` would wait for it."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import GroupKey, Network
+from mosaik._util.threads import LastingExecutor
+from mosaik.machines import Counter
+from mosaik.services.backup.shipping import shipper
+from mosaik.storage.snapshots import file
+from tests.groups.fakes import fast
+from tests.planting import edits
+from tests.waiting import until
+
+
+class Share(LastingExecutor):
+    """The threads of a directory. From the first call of ``function`` on, every call hangs."""
+
+    def __init__(self, function: str) -> None:
+        super().__init__(8, "share")
+        self._function = function
+        self.is_hung = False
+        self.is_back = threading.Event()
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        self.is_hung |= self._function in repr(fn)
+
+        def call() -> Any:
+            if self.is_hung:
+                self.is_back.wait()
+            return fn(*args, **kwargs)
+
+        return super().submit(call)
+
+    def executor(self, _: Path) -> "Share":
+        return self
+
+    async def run_io(self, _: Path, function: Callable[[], Any]) -> Any:
+        return await asyncio.wrap_future(self.submit(function))
+
+
+async def close_in_an_upload(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, function: str, timeout: float
+) -> None:
+    share = Share(function)
+    monkeypatch.setattr(file, "io_executor", share.executor)
+    monkeypatch.setattr(file, "run_io", share.run_io)
+    monkeypatch.setattr(shipper, "_BRIEF_WAIT", 0.05)
+    monkeypatch.setattr(shipper, "_FLUSH_TIMEOUT", 0.05)
+    before = asyncio.all_tasks()
+    try:
+        async with Network("share") as network:
+            builder = network.groups().with_key(GroupKey.generate()).with_backup(directory.as_uri())
+            builder = builder.with_consensus_config(fast(bootstrap_expect=1))
+            async with builder.with_state_machine(Counter()).join() as group:
+                await group.when().online()
+                await group.execute(Counter.Increment(1))
+                await until(lambda: share.is_hung)
+        if left := asyncio.all_tasks() - before:
+            _, left = await asyncio.wait(left, timeout=timeout)
+        assert not left, "a task waits for the share"
+    finally:
+        share.is_back.set()
+        await until(lambda: asyncio.all_tasks() <= before and not share._running)
+
+
+@pytest.mark.real_time
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("function", ["method write", "method flush", "method close"])
+async def test_closed_node_leaves_no_task_that_waits_for_a_hung_share(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, function: str
+) -> None:
+    await close_in_an_upload(tmp_path, monkeypatch, function, timeout=20)
+
+
+@pytest.mark.real_time
+@pytest.mark.slow
+async def test_task_stays_if_a_cancelled_upload_waits_for_its_cleanup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(file.FileSnapshotStore._finish, "self.cancel_wait is None", "True").plant(monkeypatch)
+    with pytest.raises(AssertionError, match="waits for the share"):
+        await close_in_an_upload(tmp_path, monkeypatch, "method write", timeout=0.5)
