@@ -15,6 +15,7 @@ TUNING_OPTIONS: Final = frozenset(
     {
         *("mapsize", "maxmapsize", "writebuffer", "charset", "clientencoding"),
         *("timeout", "locktimeout", "connecttimeout", "tcpusertimeout"),
+        *("sockettimeout", "socketconnecttimeout", "timeoutms"),
         *("keepalives", "keepalivesidle", "keepalivesinterval", "keepalivescount"),
         *("ssl", "tls", "sslmode", "sslca", "sslcert", "sslrootcert", "cafile", "tlscafile"),
         *("sslverifycert", "sslverifyidentity", "channelbinding", "gssencmode", "requireauth"),

@@ -57,6 +57,7 @@ def test_mask_url_hides_what_is_not_known_to_be_harmless(url: str, masked: str) 
         ("x://?dsn=y://u:1%40h/a", "x://?dsn=y://u:2%40h/a", True),
         ("x://?dsn=y://u:1%40h/a", "x://?dsn=y://u:1%40h/b", False),
         ("x://h?keyspace=a", "x://h?keyspace=b", False),
+        ("x://h?socket_timeout=1", "x://h?timeoutMS=2", True),
         ("x://h", "x://h?tenant=b", False),
     ],
 )
