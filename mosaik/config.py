@@ -52,6 +52,7 @@ _LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encrypti
 #: A group's name is in lower case, so that a variable can spell it.
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
 _OPTIONS: Final = "storage.options"
+_OPTION_VARIABLE: Final = "MOSAIK_STORAGE__OPTIONS__NAME"
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
 _BACKSLASH_REMEDY: Final = "put a path with backslashes in single quotes, or use forward slashes"
 _USE_BACKUP: Final = (
@@ -396,7 +397,7 @@ class _Setting(NamedTuple):
         if f"{self.section}.{self.name}" == _OPTIONS:
             raise ConfigError(
                 f"{self.source}: set each option by itself, in the table [{_OPTIONS}] or as "
-                "MOSAIK_STORAGE__OPTIONS__NAME"
+                f"{_OPTION_VARIABLE}"
             )
         table = self.section.partition(".")[0]
         if table == "groups" and not _GROUP_SECTION.fullmatch(self.section):
@@ -411,6 +412,8 @@ class _Setting(NamedTuple):
         if kind is None:
             hint = did_you_mean(self.name, (name for section, name in _TYPES if section == table))
             hint = _REPLACED.get((table, self.name), hint)
+            if table == "storage":
+                hint += f" (a store's own options go in [{_OPTIONS}] or {_OPTION_VARIABLE})"
             raise ConfigError(
                 f"{self.source}: there is no setting {self.name!r} in [{self.section}]; {hint}"
             )

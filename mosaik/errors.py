@@ -176,7 +176,8 @@ class StorageError(MosaikError):
     """
 
     def __init__(self, message: str, *, url: str = "", is_transient: bool = False) -> None:
-        super().__init__(f"{message} [{url}]" if url else message)
+        suffix = f" [{url}]"  # A message that quotes another error may have it already.
+        super().__init__(str(message).replace(suffix, "") + suffix if url else message)
         self.url = url
         self.is_transient = is_transient
 

@@ -153,6 +153,8 @@ def test_invalid_setting_in_file_is_refused_with_its_location(
             "many",
             "MOSAIK_CONSENSUS__MAX_VOTERS: [consensus] max_voters",
         ),
+        ("MOSAIK_STORAGE__PASSWORD", "x", "MOSAIK_STORAGE__OPTIONS__NAME"),
+        ("MOSAIK_STORAGE__OPTIONS_PASSWORD", "x", "MOSAIK_STORAGE__OPTIONS__NAME"),
         ("MOSAIK_CONFIG", "/nowhere/mosaik.toml", f"{Path('/nowhere/mosaik.toml')} cannot be read"),
     ],
 )

@@ -149,6 +149,8 @@ class LogStore(Storage[C_contra]):
     @property
     def path(self) -> Path | None:
         """The store's file or directory; None if it has no files."""
+        if not hasattr(self, "url"):  # `require_storage` reads the path before any other use.
+            raise ConfigError(f"{type(self).__qualname__}.__init__() must call super().__init__()")
         return None if self.backend_spec.layout is Layout.NO_FILES else self.url.file_path()
 
     @property

@@ -552,6 +552,15 @@ def test_python_url_refuses_name_that_is_not_a_storage_class(
         opened(f"python://{tmp_path}/j?class={name}")
 
 
+def test_python_url_does_not_blame_the_name_for_a_missing_driver(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "driverless.py").write_text("import absent_driver")
+    monkeypatch.setattr("sys.path", [str(tmp_path), *sys.path])
+    with pytest.raises(StorageUnavailable, match=r"absent_driver.*driverless.py:1\)$"):
+        opened("python://host?class=driverless:Store")
+
+
 def test_tools_create_nothing_where_there_is_no_store(tmp_path: Path) -> None:
     with pytest.raises(StorageUnavailable, match="there is no store"):
         open_existing(f"python://{tmp_path}/j?class=examples.journal:Journal")

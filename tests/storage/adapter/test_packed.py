@@ -213,9 +213,19 @@ def test_write_that_misreports_the_commit_poisons_the_store(
     with closing(open_storage(observer, peer=PEER)) as store:
         log = store.log(identity())
         observer.hook = hook
-        with pytest.raises(StoragePoisoned):
+        with pytest.raises(StoragePoisoned) as caught:
             log.append(entries(1))
         assert message in str(store.poisoned)
+        assert str(caught.value).count(caught.value.url) == 1
+
+
+def test_subclass_that_skips_the_base_constructor_is_told_to_call_it() -> None:
+    class Forgetful(SqliteLogStore[str]):
+        def __init__(self) -> None:
+            pass
+
+    with pytest.raises(ConfigError, match=r"Forgetful.__init__\(\) must call super"):
+        open_storage(Forgetful(), peer=PEER)
 
 
 def test_failed_commit_can_be_neither_hidden_nor_retried(

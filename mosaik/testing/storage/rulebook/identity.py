@@ -38,7 +38,8 @@ def one_opener(context: RuleContext) -> None:
     if not reply.startswith("refused StorageLocked"):
         raise RuleViolation(
             "a second process opened a store that was in use: expected StorageLocked, "
-            f"observed {reply}"
+            f"observed {reply}. Take a lock in open(), or compare batch.previous_state in write() "
+            "and set `conditional = True`"
         )
     more = make_entries(2, log.last_id)
     log.append(more)
