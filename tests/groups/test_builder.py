@@ -335,8 +335,7 @@ async def test_durable_store_is_refused_without_durable_identity(
         assert isinstance(ended.value.__cause__, ConfigError)
 
 
-def test_storage_choice_repr_hides_password() -> None:
+def test_storage_choice_repr_hides_user_and_password() -> None:
     chosen = StorageChoice("postgresql://bob:hunter2@db/app")
-    assert "hunter2" not in repr(chosen)
-    assert "bob" in repr(chosen)
+    assert repr(chosen) == "postgresql://***@db/app"
     assert "hunter2" not in repr(StorageChoice("postgresql:/bob:hunter2@db"))

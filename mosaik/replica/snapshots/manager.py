@@ -287,9 +287,8 @@ class SnapshotManager:
             try:
                 local = await inventory.archive.write_raw(snapshot, blocks)
             except StorageFull:
-                if (
-                    self._job is None and inventory is self.inventory
-                ):  # Or else at the next attempt.
+                # While another job runs, the next attempt does this.
+                if self._job is None and inventory is self.inventory:
                     self._start(self._tell_services(is_full=True), "cleanup")
                 raise
             inventory.add_pending(local)
