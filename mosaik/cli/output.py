@@ -19,6 +19,7 @@ import click
 import msgspec
 
 from mosaik._system.service_manager import for_stderr
+from mosaik._util.urls import MASK, mask_urls_in
 from mosaik.errors import ConfigError, RemoteTraceback
 
 if TYPE_CHECKING:
@@ -130,7 +131,7 @@ def format_error(error: BaseException) -> str:
     cause = error.__cause__
     while cause is not None and not isinstance(cause, RemoteTraceback):
         if not _is_described(cause, text):
-            text += f" ({cause})"
+            text += f" ({mask_urls_in(str(cause))})"
         cause = cause.__cause__
     return "\n".join([" ".join(text.split()), *(format_remote(cause) if cause else ())])
 
@@ -141,6 +142,8 @@ def format_remote(traceback: RemoteTraceback) -> list[str]:
 
 
 def _is_described(cause: BaseException, text: str) -> bool:
+    if MASK in text and type(cause).__name__ in text:
+        return True  # It is quoted without its secrets.
     if isinstance(cause, OSError) and cause.strerror:
         # The error number alone is not worth a repetition.
         parts = (cause.strerror, cause.filename, cause.filename2)

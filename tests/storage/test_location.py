@@ -12,8 +12,9 @@ from mosaik._util.urls import MASK, is_harmless, mask_url
 from mosaik.admin.node_store import with_credentials
 from mosaik.admin.reset import plan_reset
 from mosaik.cli import main
+from mosaik.cli.output import format_error
 from mosaik.config import Config
-from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage import location, open_storage
 from mosaik.storage.location import location_of, same_location
 from tests.planting import Change, edits, returns
@@ -141,6 +142,15 @@ def test_masked_url_is_not_opened(url: str) -> None:
 def test_url_in_a_drivers_error_is_masked() -> None:
     with pytest.raises(StorageUnavailable, match=r"'python://\*\*\*@db.example/app' refused"):
         open_storage(URL.replace("HIDE1", "expired"), peer=PEER)
+
+
+@pytest.mark.parametrize("method", ["init", "open", "write"])
+@pytest.mark.parametrize("kind", ["plain", "mosaik", "own"])
+def test_secret_in_a_drivers_error_is_masked_with_its_causes(method: str, kind: str) -> None:
+    url = URL.replace("Hosted", "Quoting").replace("HIDE1", "HIDE%2F%40%23")
+    with pytest.raises(MosaikError, match="401 for") as raised:
+        open_storage(f"{url}&name={method}&mode={kind}", peer=PEER)
+    assert "HIDE" not in format_error(raised.value)
 
 
 def test_configured_options_join_the_url_and_stay_out_of_repr() -> None:

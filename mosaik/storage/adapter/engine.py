@@ -140,7 +140,7 @@ def _checksum(record: bytes) -> int:
 class StorageEngine(CommandSource):
     """An `Engine` for a `Storage` that is protected by a file lock. The constructor opens the store."""
 
-    def __init__(self, store: AnyStorage, url: str) -> None:
+    def __init__(self, store: AnyStorage, url: str, secrets: Sequence[str]) -> None:
         super().__init__(store)
         self._url = url
         self._durable = store.durable
@@ -149,7 +149,7 @@ class StorageEngine(CommandSource):
             engine=type(store).__qualname__,
             capabilities=capabilities_of(store),
         )
-        self._store = StoreThread(store, url)
+        self._store = StoreThread(store, url, secrets)
         if callable(getattr(store, "rewrite", None)):
             self.rewrite = self._store.rewrite  # Only then does this engine implement `Rewrites`.
         try:
@@ -315,10 +315,10 @@ class RemoteStorageEngine(StorageEngine):
 class ConditionalStorageEngine(RemoteStorageEngine):
     """An `Engine` for a remote `Storage` that declares ``conditional``. Also implements `Fences`."""
 
-    def __init__(self, store: AnyStorage, url: str) -> None:
+    def __init__(self, store: AnyStorage, url: str, secrets: Sequence[str]) -> None:
         self.has_fenced = False
         self._opener: Final = os.urandom(16)
-        super().__init__(store, url)
+        super().__init__(store, url, secrets)
 
     def commit(self, changes: Sequence[Change]) -> None:
         try:
@@ -380,9 +380,10 @@ class ConditionalStorageEngine(RemoteStorageEngine):
             raise
 
 
-def open_remote_engine(store: AnyStorage, url: str) -> RemoteStorageEngine:
+def open_remote_engine(store: AnyStorage, url: str, secrets: Sequence[str]) -> RemoteStorageEngine:
     """Open a durable store without a ``path``. This writes nothing."""
-    return (ConditionalStorageEngine if is_conditional(store) else RemoteStorageEngine)(store, url)
+    engine = ConditionalStorageEngine if is_conditional(store) else RemoteStorageEngine
+    return engine(store, url, secrets)
 
 
 class _BatchBuilder:

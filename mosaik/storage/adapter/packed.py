@@ -30,6 +30,7 @@ from mosaik.primitives.entry import Corruption
 from mosaik.storage.adapter.commands import CommandSource
 from mosaik.storage.adapter.hooks import HookEngine
 from mosaik.storage.adapter.log_store import Commit, Lease, LogStore, backend_of, batch_not_passed
+from mosaik.storage.adapter.masking import mask_error, secrets_of
 from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.framework.format.segments import split_segment
@@ -51,6 +52,7 @@ class PackedEngine(HookEngine, CommandSource):
         HookEngine.__init__(self, store)
         CommandSource.__init__(self, store)
         self._lease = lease
+        self._secrets = secrets_of(store.url)
         self._name = type(store).__qualname__
         self._methods: LogStore | StoreThread = store
         with ExitStack() as resources:
@@ -66,10 +68,11 @@ class PackedEngine(HookEngine, CommandSource):
             if is_unmodified(self.store):
                 self.store.open()
             else:
-                self._methods = StoreThread(self.store, url)  # It calls `open`.
+                self._methods = StoreThread(self.store, url, self._secrets)  # It calls `open`.
             resources.callback(lambda: self._methods.close())  # noqa: PLW0108  # It may be patched.
         finally:
             if self._lease.failure is not None:
+                mask_error(self._lease.failure, self._secrets)
                 raise self._lease.failure
         if not self._lease.is_connected:
             raise StorageUnavailable(f"{self._name}.open() must call super().open()", url=url)
@@ -89,6 +92,7 @@ class PackedEngine(HookEngine, CommandSource):
         finally:
             self._lease.commit = None
             if commit.failure is not None:
+                mask_error(commit.failure, self._secrets)
                 raise commit.failure
         if not commit.is_done:
             raise batch_not_passed(self.store)

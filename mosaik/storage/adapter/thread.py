@@ -7,13 +7,13 @@ its own.
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
-from mosaik._util.urls import mask_urls_in
 from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.storage.adapter import runners
+from mosaik.storage.adapter.masking import mask_error, mask_text
 from mosaik.storage.protocol import AnyStorage, Batch, is_async
 from mosaik.storage.stacks import origin_of
 
@@ -27,16 +27,17 @@ class StoreMethodError(Exception):
 class StoreThread:
     """An open `Storage` whose calls are forwarded to its thread. Each call blocks.
 
-    A `MosaikError` from the store propagates unchanged. Any other exception, even a `BaseException`,
-    becomes a `StoreMethodError`.
+    A `MosaikError` from the store propagates. Any other exception, even a `BaseException`,
+    becomes a `StoreMethodError`. In both, URLs and ``secrets`` are masked.
     """
 
-    def __init__(self, store: AnyStorage, url: str) -> None:
+    def __init__(self, store: AnyStorage, url: str, secrets: Sequence[str] = ()) -> None:
         self.name: Final = type(store).__qualname__
         self.url: Final = url
         #: The next batch's `Batch.previous_state`. `write_next` advances it.
         self.expected_state: bytes | None = None
         self._store = store
+        self._secrets = secrets
         self._open = False
         runner = runners.LoopRunner if is_async(store) else runners.BlockingRunner
         self._runner = runner(f"mosaik-store {self.name}")
@@ -104,10 +105,12 @@ class StoreThread:
         # Not `except`: that could not tell the store's `BaseException` from an interrupt of this thread.
         if (error := result.exception()) is None:
             return result.result()
+        mask_error(error, self._secrets)
         if isinstance(error, MosaikError):
             raise error
-        message = f"{self.name}.{method}() raised {type(error).__name__}{origin_of(error)}: {error}"
-        raise StoreMethodError(mask_urls_in(message)) from error
+        text = mask_text(str(error), self._secrets)
+        message = f"{self.name}.{method}() raised {type(error).__name__}{origin_of(error)}: {text}"
+        raise StoreMethodError(message) from error
 
 
 def _finished(value: object) -> object:

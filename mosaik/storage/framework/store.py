@@ -32,6 +32,7 @@ from typing import Any, Final, TypeVar, overload
 from msgspec.structs import replace
 
 from mosaik._system.forks import ForkSafeLock
+from mosaik._util.urls import mask_urls_in
 from mosaik.encoding.digest import short
 from mosaik.errors import (
     CorruptEntry,
@@ -855,7 +856,8 @@ class EngineStore:
 
     def _mark_poisoned(self, error: BaseException) -> None:
         self._poison = error
-        _logger.error("%s is poisoned: %s: %s", self.url, type(error).__name__, error)
+        text = mask_urls_in(str(error))
+        _logger.error("%s is poisoned: %s: %s", self.url, type(error).__name__, text)
         if self.is_remote and self._watermark is not None:
             with suppress(OSError):  # The next server may be a standby that lacks the last commits.
                 self._watermark.flush()

@@ -28,6 +28,7 @@ from mosaik.storage import (
     Batch,
     InMemoryLogStore,
     Layout,
+    LogStore,
     SqliteLogStore,
     StorageURL,
     open_existing,
@@ -380,3 +381,15 @@ def test_url_of_a_server_constructs_the_class_with_its_address_and_options() -> 
     url = StorageURL.parse("remote://app:word@db/log?pool=2")
     plugin_of_class("remote", Remote).open(url, Options(2), data_dir=None, peer=PEER).close()
     assert [(each.url, each.path) for each in made] == [(url, None)]
+
+
+@pytest.mark.parametrize("hook", ["backend_open", "backend_commit"])
+def test_password_in_the_error_of_a_hook_is_masked(hook: str) -> None:
+    members = {
+        "backend_spec": BackendSpec(scheme="remote", layout=Layout.NO_FILES),
+        "__init__": vars(LogStore)["__init__"],
+        hook: Mock(side_effect=ValueError("wrong password sesame")),
+    }
+    store: Any = type("Remote", (InMemoryLogStore,), members)
+    with pytest.raises(StorageUnavailable, match=r"wrong password \*\*\*"):
+        open_storage(store("remote://app:sesame@db/log"), peer=PEER)
