@@ -43,7 +43,7 @@ from mosaik.storage.framework.format.metadata import STORE_KEY
 from mosaik.storage.framework.open import SidecarFiles, StoreLock
 from mosaik.storage.options import read_options
 from mosaik.storage.plugin import require_driver
-from mosaik.storage.protocol import Batch, C_contra, Storage
+from mosaik.storage.protocol import Batch, C_contra, Storage, is_conditional
 from mosaik.storage.url import StorageURL
 
 
@@ -164,9 +164,16 @@ class LogStore(Storage[C_contra]):
         Raises:
             StorageMismatch: The store was written through its URL, and is now opened directly, by a
                 wrapper, or by a subclass that overrides `read` or `state`.
+            ConfigError: A packed store without files declares ``conditional``.
             StorageLocked, StorageUnavailable: As for `open_storage`.
         """
         use = self._backend_use
+        if isinstance(use, Lease) and self.path is None and is_conditional(self):
+            raise ConfigError(
+                f"{type(self).__qualname__} declares conditional, but the packed layout has no state "
+                "record, so two writers would overwrite each other. Derive from Storage, or remove "
+                "the attribute and take a lock in backend_open()"
+            )
         if use is None:
             self._backend_use = self.__open_plain()
         elif isinstance(use, Lease) and not use.is_serving:

@@ -393,3 +393,11 @@ def test_password_in_the_error_of_a_hook_is_masked(hook: str) -> None:
     store: Any = type("Remote", (InMemoryLogStore,), members)
     with pytest.raises(StorageUnavailable, match=r"wrong password \*\*\*"):
         open_storage(store("remote://app:sesame@db/log"), peer=PEER)
+
+
+def test_packed_store_without_a_lock_is_refused_if_it_declares_conditional() -> None:
+    class Remote(InMemoryLogStore[str]):
+        conditional = True
+
+    with pytest.raises(ConfigError, match="declares conditional"):
+        open_storage(Remote(), peer=PEER)
