@@ -56,7 +56,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.adapter.commands import CommandSource
-from mosaik.storage.adapter.self_test import run_self_test
+from mosaik.storage.adapter.self_test import run_self_test, would_overwrite
 from mosaik.storage.adapter.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
@@ -253,7 +253,7 @@ class StorageEngine(CommandSource):
         return replace(self._state, epoch=self._epoch, revision=self._state.revision + 1)
 
     def _start_new_store(self) -> None:
-        if self._store.read(1, 1):
+        if self._store.read(1, 1) or (self._initial_state is None and would_overwrite(self._store)):
             raise CorruptEntry(0, "the store holds entries, but no state record", url=self._url)
         self._claim()
         run_self_test(self._store, self._write_test_batch, durable=self._durable)

@@ -22,6 +22,8 @@ BatchWriter: TypeAlias = Callable[[Sequence[tuple[int, int]], Sequence[tuple[int
 #: Neighbours that swap places as decimal text, as hexadecimal text, and as little-endian bytes. Index 1
 #: stays free: an entry there reveals a store that has lost its state record.
 _NEIGHBOURS: Final = ((9, 10), (15, 16), (255, 256))
+#: Indexes of one digit are in order in every encoding.
+_SMALL: Final = ((4, 7), *_NEIGHBOURS)
 #: These indexes need 63 bits, and no log has them.
 _LARGE: Final = range((1 << 63) - 15, (1 << 63) - 11)
 _DATA: Final = bytes(range(256))
@@ -43,6 +45,15 @@ _SIZE_HINT: Final = (
 )
 
 
+def would_overwrite(store: StoreThread) -> bool:
+    """Return True if the test would destroy an entry that no earlier test has left."""
+    return any(
+        index in range(first, last + 1) and data != _DATA
+        for first, last in _SMALL
+        for index, data in store.read(first, last).items()
+    )
+
+
 def run_self_test(store: StoreThread, write: BatchWriter, *, durable: bool) -> None:
     """Write, replace, read and delete a few entries. A crash during the test leaves a usable store."""
     test = _SelfTest(store, write)
@@ -59,8 +70,7 @@ class _SelfTest:
         self._write_batch = write
 
     def check_small_indexes(self) -> None:
-        # Indexes of one digit are in order in every encoding.
-        ranges = [(4, 7), *_NEIGHBOURS]
+        ranges = list(_SMALL)
         entries = [(index, _DATA) for first, last in ranges for index in range(first, last + 1)]
         self._write(ranges, entries)
         self._expect(5, 6, {5: _DATA, 6: _DATA}, _READ_RULE)

@@ -615,3 +615,18 @@ def test_check_command_takes_a_class_from_the_working_directory() -> None:
         each["rule"] for each in json.loads(done.stdout)["results"] if each["outcome"] == "passed"
     ]
     assert kept == ["IDENT-01"]
+
+
+def test_pruned_log_without_its_state_record_is_refused_before_the_self_test(
+    tmp_path: Path,
+) -> None:
+    journal = Journal(str(tmp_path / "log.db"))
+    rows = [(index, b"entry") for index in range(200, 300)]
+    with closing(journal):
+        journal.open()
+        journal.write(Batch(entries=rows, state=b""))
+    with pytest.raises(CorruptEntry, match="holds entries, but no state record"):
+        open_storage(journal, peer=PEER)
+    with closing(journal):
+        journal.open()
+        assert list(journal.read(0, 999)) == rows
