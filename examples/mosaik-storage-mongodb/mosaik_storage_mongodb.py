@@ -62,7 +62,7 @@ class MongoStore(AsyncStorage[Any]):
         if "://" not in url:  # Without a host, this is only the URL's path.
             raise ConfigError("name the host, as in mongodb://localhost/app?collection=raft")
         query = urlencode({"timeoutMS": "30000", **options})
-        self.url = f"mongodb://{url.partition('://')[2]}?{query}"
+        self.url = f"{url}?{query}"
         self.collection = collection
         self.app_name = f"mosaik {collection}"
 
