@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
 from operator import attrgetter
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -17,9 +18,11 @@ from mosaik._system.disk_space import MAPS_EXTEND_FILES
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
-from mosaik.storage import Store, list_backends, open_storage
+from mosaik.storage import Storage, Store, list_backends, open_storage
 from mosaik.storage.framework.format import metadata
+from tests.golden import unpack
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
+from tests.storage.golden import plain_layout
 from tests.storage.golden.make import (
     BACKENDS,
     CURRENT,
@@ -52,10 +55,12 @@ def golden(request: pytest.FixtureRequest, release: Path) -> Iterator[Path]:
         yield release / "encrypted" if is_encrypted else release
 
 
-def assert_expected_contents(golden: Path, url: str, data_dir: Path | None = None) -> None:
+def assert_expected_contents(
+    golden: Path, where: str | Storage[Any], data_dir: Path | None = None
+) -> None:
     expected = msgspec.json.decode((golden / "expected.json").read_bytes(), type=list[Expected])
     for _ in range(2):  # First as committed, then as this version has left it.
-        with closing(open_storage(url, peer=PEER, data_dir=data_dir)) as store:
+        with closing(open_storage(where, peer=PEER, data_dir=data_dir)) as store:
             identities = sorted(store.logs(), key=lambda each: each.group)
             found = [read_all(store.log(identity), identity) for identity in identities]
             for identity in identities:
@@ -87,6 +92,18 @@ def test_golden_store_opens_with_expected_contents(
         pytest.skip(problem)
     shutil.copytree(golden, tmp_path, dirs_exist_ok=True)
     assert_expected_contents(golden, backend, tmp_path)
+
+
+@pytest.mark.parametrize("release", [CURRENT.with_name("release-0.13")], ids=["0.13"])
+@pytest.mark.parametrize("name", plain_layout.CLASSES)
+def test_golden_store_in_the_plain_layout_opens_with_expected_contents(
+    name: str, golden: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if problem := PROBLEMS.get(name):
+        pytest.skip(problem)
+    monkeypatch.chdir(tmp_path)
+    unpack("plain-layout-0.13")
+    assert_expected_contents(golden, plain_layout.CLASSES[name](str(tmp_path / golden.name / name)))
 
 
 @pytest.mark.slow
