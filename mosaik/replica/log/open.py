@@ -339,6 +339,7 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
 def reporting_stall(config: GroupConfig) -> Generator[None]:
     """Log where a plugin's code is, at doubling intervals, while the block opens the log."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def report(seconds: float) -> None:
         nonlocal timer

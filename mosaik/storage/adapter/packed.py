@@ -40,6 +40,8 @@ from mosaik.storage.protocol import METHODS, Batch
 _LAST_INDEX: Final = (1 << 63) - 1
 #: The state record of a batch that changes no meta. A record is never empty.
 _NO_STATE: Final = b"\0"
+#: The batch of every commit that no code of the application will see.
+_UNOBSERVED: Final[Batch] = Batch(state=_NO_STATE)
 #: The five methods as `LogStore` defines them, before any patch.
 _ORIGINAL: Final = {name: vars(LogStore)[name] for name in METHODS}
 _lease_lock: Final = ForkSafeLock()
@@ -80,7 +82,7 @@ class PackedEngine(HookEngine, CommandSource):
     def commit(self, changes: Sequence[Change]) -> None:
         write = self._methods.write
         is_observed = getattr(write, "__func__", None) is not _ORIGINAL["write"]
-        batch: Batch = self._unpack(changes) if is_observed else Batch(state=_NO_STATE)
+        batch = self._unpack(changes) if is_observed else _UNOBSERVED
         commit = Commit(batch, changes)
         self._lease.commit = commit
         try:
