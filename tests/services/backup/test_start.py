@@ -201,6 +201,18 @@ def test_log_is_refused_only_for_later_entries_of_its_cluster_under_any_key(
     assert (refuse_shorter_log("s3://bucket", [stored], chain, 10) is not None) == is_refused
 
 
+@pytest.mark.parametrize(("end_ms", "is_named"), [(999, False), (1000, False), (1001, True)])
+def test_refusal_of_a_log_names_another_cluster_only_if_its_backup_ends_later(
+    end_ms: int, is_named: bool
+) -> None:
+    chain = Chain("group", "family", "own", "")
+    own = BackupObject(chain, 0, 11, 0, 0, 0, 1000, is_base=True)
+    other = own._replace(chain=chain._replace(cluster="other"), last=5, end_ms=end_ms)
+    refusal = str(refuse_shorter_log("s3://bucket", [other, own], chain, 10))
+    assert "--cluster own`" in refusal
+    assert ("--cluster other`" in refusal) == is_named
+
+
 async def test_ended_group_is_created_again_without_the_objects_that_its_error_names(
     members: Members, bucket: Path
 ) -> None:

@@ -1,6 +1,6 @@
 """The errors with which a backup keeps a group from starting without its history. No I/O."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from shlex import quote
 
 from mosaik.errors import UnexpectedStore
@@ -25,7 +25,7 @@ def refuse_bootstrap(url: str, related: Sequence[BackupObject]) -> UnexpectedSto
 
 
 def refuse_shorter_log(
-    url: str, related: Iterable[BackupObject], chain: Chain, last_index: int
+    url: str, related: Sequence[BackupObject], chain: Chain, last_index: int
 ) -> UnexpectedStore | None:
     """Return the refusal of a sole voter's log, if its cluster has shipped more under any encryption key.
 
@@ -39,8 +39,24 @@ def refuse_shorter_log(
         f"not serving, because this sole voter's log ends at index {last_index}, but its backup ends at "
         f"{newest.end}. The store was probably rolled back, and lacks acknowledged commands. To get them "
         f"back, set the data directory and the store aside, and run `mosaik log restore {quote(url)} "
-        f"--new-cluster --group {chain.group} --cluster {chain.cluster}`. To serve this log anyway, as "
-        "when a copy of this node has written the backup, set [backup] url to another location",
+        f"--new-cluster --group {chain.group} --cluster {chain.cluster}`. "
+        f"{_describe_later_cluster(related, newest)}To serve this log anyway, as when a copy of this node "
+        "has written the backup, set [backup] url to another location",
         expected=url,
         found=f"a log up to index {last_index}",
+    )
+
+
+def _describe_later_cluster(related: Sequence[BackupObject], own: BackupObject) -> str:
+    """Return advice if another cluster's backup ends after ``own``, or else ``""``.
+
+    The names do not tell a successor from a copy for a test, so the operator has to choose.
+    """
+    latest = max(related, key=lambda each: each.end_ms)
+    if latest.chain.cluster == own.chain.cluster or latest.end_ms <= own.end_ms:
+        return ""
+    return (
+        f"But another cluster's backup ends later, at {latest.end}. If that cluster has replaced this "
+        f"one, as after a restore, use `--group {latest.chain.group} --cluster {latest.chain.cluster}` "
+        "instead. "
     )
