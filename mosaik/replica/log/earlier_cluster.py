@@ -102,7 +102,7 @@ async def list_until_answered(
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
             log.warning(
                 "%s: not bootstrapping until %s can be checked for an earlier cluster's %s: %s. "
-                "Repair that store. To bootstrap without it, change or remove [%s] url",
+                "The node retries. To bootstrap without this check, change or remove [%s] url",
                 config,
                 url,
                 section,
