@@ -138,6 +138,18 @@ async def test_working_backup_keeps_its_last_entries_although_nothing_is_spare(
     assert inventory(member.group).pruned_index == shipped
 
 
+async def test_pin_of_a_hung_upload_ends_once_nothing_is_spare(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (member,) = await members.form(1, machine=new_map, snapshots=POLICY)
+    quota, group = Quota(member, monkeypatch), member.group
+    with inventory(group).pin_newest(group.applied):
+        await write(group, 2)
+        quota.size = quota.used() + 2 * MIB
+        await write(group)
+        assert inventory(group).pruned_index
+
+
 async def fill(member: Member, quota: Quota, left: int) -> None:
     """End the hold, which leaves free pages, and shrink the volume until ``left`` bytes are free."""
     hold_of(member.group).after = 1 << 60

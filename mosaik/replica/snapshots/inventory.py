@@ -250,11 +250,15 @@ class Inventory:
         ``retain_index`` is the lowest index that a connected member needs, or 0. ``state_size`` is the
         size of the newest snapshot before compression.
         """
-        held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])
+        held = retain_index - 1 if retain_index else target
         interval = max(self._policy.size, self._policy.log_ratio * state_size)
-        limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * interval)
+        limit = pin_limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * interval)
         if (hold := self.hold) is not None:
             target = self._limited(target, hold.after, applied_bytes - min(hold.limit, hold.room))
+            # A base's upload has a pin too, and may hang.
+            pin_limit = min(limit, hold.room)
+        pinned = min(map(index_of, self._pinned), default=target)
+        target = self._limited(target, pinned, applied_bytes - pin_limit)
         return self._limited(target, held, applied_bytes - limit)
 
     def _limited(self, target: int, held: int, oldest_bytes: float) -> int:

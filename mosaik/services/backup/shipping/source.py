@@ -31,6 +31,10 @@ _LOOKUPS: Final = 16
 _HOLD_STEPS: Final = 16
 
 
+def _pruned(index: int) -> StorageUnavailable:
+    return StorageUnavailable(f"entry {index} was pruned before it could be shipped")
+
+
 class LogSource:
     """The applied part of an open log.
 
@@ -134,9 +138,9 @@ class LogSource:
         """Return the first few of these entries, and their bytes."""
 
         def read() -> tuple[Entries[Any], int]:
-            if first <= self._opened.storage.last_pruned.index:
-                raise StorageUnavailable(f"entry {first} was pruned before it could be shipped")
             entries = self._opened.storage.get_range(first, last, limit=limit)
+            if first <= self._opened.storage.last_pruned.index:
+                raise _pruned(first)
             if not entries:
                 raise CorruptEntry(first, "it is missing")
             batches = cast("Entries[Any]", entries).runs
@@ -187,6 +191,10 @@ class LogSource:
                     if fault is not None:
                         self._group.snapshots.report_invalid(snapshot, fault)
                 raise
+            except CorruptEntry as error:
+                if 0 < error.index <= self.pruned_index:
+                    raise _pruned(error.index) from error
+                raise
             finally:
                 self.base_start = None
                 self._on_base()
@@ -200,7 +208,7 @@ class LogSource:
         is_empty = snapshot is not None and index_of(snapshot) == last
         end_ms = snapshot.metadata.time_ms if snapshot and is_empty else await self.time_of(last)
         if end_ms is None:
-            raise StorageUnavailable(f"entry {last} was pruned before it could be shipped")
+            raise _pruned(last)
         frames = stream_backup(
             BackupHeader.now(
                 opened.describe().url,

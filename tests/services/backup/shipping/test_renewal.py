@@ -60,6 +60,22 @@ async def test_archived_base_is_replaced_by_one_with_the_later_entries(
     assert await members.read() == [*range(1, last + 1)]
 
 
+async def test_prune_during_the_upload_of_a_base_is_not_called_corruption(
+    members: Members, caplog: pytest.LogCaptureFixture
+) -> None:
+    group = await members.join()
+    link = members.links[group]
+    link.may_put.clear()
+    await group.when().online()
+    last = await add(group)
+    await until(lambda: link.puts)
+    await group.snapshot()
+    assert await group._running.snapshots.prune_to_recorded(force=True)
+    link.may_put.set()
+    await members.shipped(last)
+    assert "was pruned before it could be shipped" in caplog.text
+
+
 @pytest.mark.slow
 async def test_renewal_that_fails_is_a_problem(members: Members) -> None:
     (group,) = await members.start(retention=1)
