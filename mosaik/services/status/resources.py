@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 The watch asks the system, not the state machines. So it also sees the application, the workers that share a
 container with the node, and other users of a volume. It measures on threads, and the status reads the last
-result. Memory and disks are measured separately, because a volume can hang.
+result. Memory, disks and the backups' shares are measured separately, because a volume can hang.
 
 A snapshot needs room. On disk it is written before an old one is deleted. In memory, it keeps the old
 version of whatever changes meanwhile, which can be the whole state. So a resource is low once less than a
@@ -57,6 +57,7 @@ class _Needs:
 
     memory: int = 0
     directories: Counter[Path] = field(default_factory=Counter[Path])
+    backups: list[Path] = field(default_factory=list[Path])
     #: An open log of each store that has a size limit of its own, by the store's URL.
     bounded_stores: dict[str, OpenedLog] = field(default_factory=dict[str, OpenedLog])
 
@@ -68,8 +69,8 @@ class _Needs:
             written.append(opened.store.directory)
             if opened.store.bounded is not None:
                 self.bounded_stores[opened.store.url] = opened
-        if (shipper := shipper_of(running)) is not None:
-            written.append(_local_directory(shipper.url))
+        if (shipper := shipper_of(running)) is not None and shipper.directory is not None:
+            self.backups.append(shipper.directory)
         self.directories.update(dict.fromkeys(filter(None, written), 0))
         if inventory is None or not running.machine.supports_snapshots:
             return
@@ -168,17 +169,19 @@ class ResourceWatch:
         self._groups: Final = groups
         self._memory: Final[list[ResourceReport]] = []
         self._disks: Final[list[ResourceReport]] = []
+        self._shares: Final[list[ResourceReport]] = []
         self._tasks: list[asyncio.Task[None]] = []
         # The exit of the process must not wait for a volume that hangs.
-        self._threads: Final = LastingExecutor(2, "mosaik-resources", exit_wait=0)
+        self._threads: Final = LastingExecutor(3, "mosaik-resources", exit_wait=0)
 
     def reports(self) -> tuple[ResourceReport, ...]:
-        return (*self._memory, *self._disks)
+        return (*self._memory, *self._disks, *self._shares)
 
     def start(self) -> None:
         watches = [
             self._repeat(self._measure_memory, self._memory, _MEMORY_INTERVAL),
             self._repeat(self._measure_disks, self._disks, _DISK_INTERVAL),
+            self._repeat(self._measure_shares, self._shares, _DISK_INTERVAL),
         ]
         self._tasks = [asyncio.create_task(each, name="mosaik resources") for each in watches]
 
@@ -207,6 +210,15 @@ class ResourceWatch:
 
     async def _measure_memory(self, needs: _Needs) -> list[ResourceReport]:
         return await start_in_thread(self._threads, partial(_read_memory, needs.memory))
+
+    async def _measure_shares(self, needs: _Needs) -> list[ResourceReport]:
+        """Measure the volumes that hold only backups. A volume is named after its first directory."""
+        names = {str(each) for each in {*needs.backups} - {*needs.directories}}
+        if not names:
+            return []
+        volumes = _read_volumes(Counter(dict.fromkeys([*needs.directories, *needs.backups], 0)))
+        found = await start_in_thread(self._threads, lambda: list(volumes))
+        return [each for each in found if each.name in names]
 
     async def _measure_disks(self, needs: _Needs) -> list[ResourceReport]:
         volumes = _read_volumes(needs.directories)

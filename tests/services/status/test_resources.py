@@ -116,6 +116,28 @@ async def test_volume_without_inodes_is_reported_until_it_has_some(
         await report_with(group, lambda each: not each.problems)
 
 
+async def test_disks_are_still_measured_while_the_share_of_the_backup_hangs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = threading.Event()
+
+    def measure(directory: Path) -> Volume:
+        if directory != tmp_path:
+            return VOLUME
+        answers.wait()
+        return VOLUME._replace(device=2)
+
+    monkeypatch.setattr(resources, "measure_volume", measure)
+    async with Network("test", data_dir=tmp_path / "data") as network:
+        stage = network.groups().with_key(GroupKey.generate()).with_backup(tmp_path.as_uri())
+        group = stage.with_state_machine(KeyValue()).with_log_storage("sqlite").join()
+        try:
+            await measured_anew(group)
+        finally:
+            answers.set()
+        await until(lambda: measured(group)["disk"].name == str(tmp_path))
+
+
 async def test_lmdb_map_is_reported_before_it_is_full(tmp_path: Path) -> None:
     pytest.importorskip("lmdb")
     async with running(tmp_path, KeyValue(), "lmdb://?map_size=2MiB&max_map_size=2MiB") as group:
