@@ -54,7 +54,12 @@ from mosaik.services.backup.bucket.plan import (
     select_groups,
 )
 from mosaik.services.backup.bucket.run_format import RunHeader
-from mosaik.storage.backup.clock_offset import largest_offset, measure_offset, require_real_time
+from mosaik.storage.backup.clock_offset import (
+    has_passed,
+    largest_offset,
+    measure_offset,
+    require_real_time,
+)
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
 from mosaik.storage.backup.point import Point
@@ -263,7 +268,9 @@ class _Fetch:
             for each in waiting:
                 # The restore itself refuses or bypasses an object that cannot be read.
                 with suppress(CorruptEntry, SnapshotUnavailable, StorageMismatch):
-                    offsets.append(await self._bucket.read_clock_offset(each))
+                    offset_ms = await self._bucket.read_clock_offset(each)
+                    if not has_passed(offset_ms, each.end, point):
+                        offsets.append(offset_ms)
 
         workers = [work() for _ in range(_PARALLEL_DOWNLOADS)]
         await run_together(workers, until=asyncio.FIRST_EXCEPTION)
@@ -357,11 +364,12 @@ class _Fetch:
         )
 
     async def _write(self, target: Path, path: Sequence[BackupObject], summary: "_Summary") -> None:
+        is_checked = isinstance(self._selection.point, datetime)  # By `_require_real_time`.
         header = replace(
             summary.head,
             made_ms=path[-1].end_ms,
             url=self._bucket.url,
-            clock_offset_ms=summary.clock_offset_ms,
+            clock_offset_ms=0 if is_checked else summary.clock_offset_ms,
         )
 
         async def encode(advance: ProgressCallback) -> AsyncGenerator[bytes, None]:

@@ -326,11 +326,16 @@ class Driver:
         if core is None or log_io is None:
             return None
         wall_ms = time.time_ns() // 1_000_000
-        if core.view.is_leader and (evaluated := host.leader.evaluate(core, now, wall_ms)):
-            port.inbox.insert(0, evaluated)  # Any other input could take its position.
-        if not port.inbox and now < self._core_due:
-            return None  # Such as a turn that only forwards commands to another node.
-        inputs, port.inbox = port.inbox, []
+        if self._quiescence.is_quiescent and core.has_missed_time(now, clocks.lease_time()):
+            # The inputs wait for the next step. In this one, commands would get the time from before.
+            inputs: list[Input] = []
+            port.wake()
+        else:
+            if core.view.is_leader and (evaluated := host.leader.evaluate(core, now, wall_ms)):
+                port.inbox.insert(0, evaluated)  # Any other input could take its position.
+            if not port.inbox and now < self._core_due:
+                return None  # Such as a turn that only forwards commands to another node.
+            inputs, port.inbox = port.inbox, []
         if len(inputs) > 1:
             inputs = self._defer_excess(inputs)
         if keeps_house:

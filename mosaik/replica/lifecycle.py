@@ -33,6 +33,7 @@ import logging
 import os
 import random
 import shlex
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -40,6 +41,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from mosaik._system import clocks
 from mosaik._system.shortage import may_be_shortage
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus, View
@@ -500,8 +502,10 @@ class RunningGroup:
 
     def log_time(self) -> int:
         """Estimate the log time in milliseconds. It is 0 while the store is closed."""
-        core = self.port.core
-        return 0 if core is None else core.log_time(self._loop.time())
+        if (core := self.port.core) is None:
+            return 0
+        wall_ms = time.time_ns() // 1_000_000
+        return core.measure_log_time(self._loop.time(), wall_ms, clocks.lease_time())
 
     def match_indices(self) -> dict[bytes, int]:
         """Return `Consensus.match_indices`, or nothing while the store is not open."""

@@ -125,6 +125,17 @@ class LogClock:
         """Return about what `read` would return after a tick at ``now``."""
         return self.read(last_entry_ms) + int((now - self._now) * 1000)
 
+    def measure(self, now: float, wall_ms: int, lease_now: float, last_entry_ms: int) -> int:
+        """Return what `read` would return after a whole step, which makes up for a suspension."""
+        clock = copy(self)
+        clock.tick(now, wall_ms)
+        clock.check(lease_now)
+        return clock.read(last_entry_ms)
+
+    def has_missed_time(self, now: float, lease_now: float) -> bool:
+        """Return True if only the lease clock has counted a stall since the last `check`."""
+        return (lease_now - now - self._lease_lead) * 1000 > TOLERANCE_MS
+
     def follow(self, leader_ms: int, *, first: bool) -> None:
         """Adopt the log time in a leader's message; 0 means that it sent none.
 

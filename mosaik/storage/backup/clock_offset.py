@@ -9,6 +9,7 @@ of the two clocks is wrong.
 
 import time
 from collections.abc import Iterable
+from datetime import datetime
 from typing import Final
 
 from mosaik.errors import NotRetained
@@ -16,6 +17,8 @@ from mosaik.storage.backup.point import Moment, Point, format_point
 
 #: An offset up to this counts as none. Delays and synchronized clocks stay far below it.
 _TOLERANCE_MS: Final = 10_000
+#: Log time that is behind steps forward after a minute, and a run is shipped within another.
+_CATCH_UP_MS: Final = 120_000
 
 
 def measure_offset(log_ms: int) -> int:
@@ -32,6 +35,12 @@ def largest_offset(offsets: Iterable[int | None]) -> int:
     """Return the offset that is furthest from 0, or 0 if all are tolerable or unknown."""
     largest = max(filter(None, offsets), key=abs, default=0)
     return largest if abs(largest) > _TOLERANCE_MS else 0
+
+
+def has_passed(offset_ms: int, end: Moment, point: datetime) -> bool:
+    """Return True if log time was behind at ``end``, as after a paused host, but not as late as ``point``."""
+    caught_up = end._replace(time_ms=end.time_ms - offset_ms + _CATCH_UP_MS)
+    return offset_ms < 0 and caught_up.is_before(point)
 
 
 def format_offset(offset_ms: int) -> str:
