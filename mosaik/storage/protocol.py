@@ -120,7 +120,9 @@ class Storage(Protocol[C_contra]):
       for. The default is 1.
 
     A store may also have the method ``rewrite()``, with which ``mosaik purge`` erases deleted entries from
-    its free space. It has the contract of `mosaik.storage.engine.Rewrites`.
+    its free space. It has the contract of `mosaik.storage.engine.Rewrites`. The provisional method
+    ``size()`` returns the bytes that the store takes, for the status. Without it, the files at ``path``
+    are measured.
 
     Attributes:
         durable: True if `write` returns only after the batch is synced to stable storage. False if the
@@ -211,6 +213,14 @@ def is_async(store: object) -> bool:
 def is_conditional(store: object) -> bool:
     """Return True if a store declares that it compares `Batch.previous_state`."""
     return getattr(store, "conditional", False) is True
+
+
+def has_size(store: object) -> bool:
+    """Return True if a store has the method ``size()``. It may use that name for something else."""
+    # A property is not evaluated: it might query the store, and on the wrong thread.
+    if not inspect.isfunction(inspect.getattr_static(store, "size", None)):
+        return False
+    return _accepts(cast("Any", store).size, 0)
 
 
 def require_storage(store: object) -> None:

@@ -62,7 +62,7 @@ from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.framework.format.metadata import MetadataCodec
 from mosaik.storage.framework.format.segments import segment_of_entry, split_segment
-from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of, is_conditional
+from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of, has_size, is_conditional
 
 #: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
@@ -152,6 +152,8 @@ class StorageEngine(CommandSource):
         self._store = StoreThread(store, url, secrets)
         if callable(getattr(store, "rewrite", None)):
             self.rewrite = self._store.rewrite  # Only then does this engine implement `Rewrites`.
+        if has_size(store):
+            self.size = self._store.size  # Likewise for `HasSize`.
         try:
             self._store.expected_state = self._store.state() or None
             self._initial_state = self._decode_state(self._store.expected_state)

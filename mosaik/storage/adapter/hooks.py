@@ -7,8 +7,8 @@ from mosaik.storage.adapter.log_store import LogStore, backend_of
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 
-#: The methods of `ListsFiles`, `Bounded`, `Rewrites` and `SavesCopy`. A backend may have a hook for each.
-_OPTIONAL: Final = ("files", "refresh", "capacity", "rewrite", "discard_saved_copy")
+#: The methods of `ListsFiles`, `Bounded`, `HasSize`, `Rewrites` and `SavesCopy`. Each may have a hook.
+_OPTIONAL: Final = ("files", "refresh", "capacity", "size", "rewrite", "discard_saved_copy")
 
 
 class HookEngine:

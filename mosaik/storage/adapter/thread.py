@@ -70,6 +70,9 @@ class StoreThread:
     def rewrite(self) -> None:
         self._call("rewrite", _finished)
 
+    def size(self) -> Any:
+        return self._call("size", _finished)
+
     def reopen(self) -> None:
         self._disconnect()
         self._connect()

@@ -40,6 +40,7 @@ from mosaik._system.shortage import may_be_shortage
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import StorageError, StorageFull, StorageLost, UnexpectedStore
 from mosaik.storage.engine import Change, Engine, ListsFiles
+from mosaik.storage.framework.file_sizes import total_size
 from mosaik.storage.framework.fork_safety import close_engine, register_engine
 from mosaik.storage.framework.format.segments import all_segments
 from mosaik.storage.framework.format.watermark import Watermark
@@ -113,6 +114,22 @@ class FileGuard:
     def file_bytes(self) -> int:
         """The size of the files at the last check. It needs no mutex."""
         return sum(each.st_size for each in self._seen.copy().values())
+
+    def measure_files(self) -> int | None:
+        """Return the present size of the engine's files, listed or not, or None. It needs no mutex."""
+        if self._place is None:
+            return None
+        path = self._place.path
+        try:
+            if path.is_dir():
+                return total_size(self._engine_files(path))
+            named = {*path.parent.glob(f"{escape(path.name)}*")} - {*self._sidecars}
+            if path in named:
+                return total_size(filter(self._is_engine_file, named))
+            # Some libraries, such as dbm, add suffixes to the path.
+            return total_size(each for each in named if each.stem == path.name)
+        except OSError:
+            return None
 
     def on_commit(self, changes: Sequence[Change]) -> None:
         for change in changes:

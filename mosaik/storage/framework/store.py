@@ -59,6 +59,7 @@ from mosaik.storage.engine import (
     Engine,
     Fences,
     HasEpoch,
+    HasSize,
     Rewrites,
     WritesBatches,
 )
@@ -132,6 +133,7 @@ class EngineStore:
         self._guard = guard
         self.rewriter: Final = engine if isinstance(engine, Rewrites) else None
         self.bounded: Final = engine if isinstance(engine, Bounded) else None
+        self._sized = engine if isinstance(engine, HasSize) else None
         self._description = engine.describe()
         self._slots: dict[bytes, LogSlot] = {}
         self._poison: BaseException | None = None
@@ -314,6 +316,28 @@ class EngineStore:
     def file_bytes(self) -> int:
         """The size of the store's files at the last `check`, as far as the engine lists them."""
         return self._guard.file_bytes if self._guard is not None else 0
+
+    def size(self) -> int | None:
+        """Measure the bytes of all logs: by `HasSize`, or else by the files. Return None if unknown.
+
+        It raises `StorageError` only if the store is closed or poisoned.
+        """
+        with self._lock:
+            self._require_usable()
+            size = self._ask_for_size()
+        if size is None and self._guard is not None:
+            return self._guard.measure_files()
+        return size
+
+    def _ask_for_size(self) -> int | None:
+        if self._sized is None:
+            return None
+        try:
+            size = int(self._sized.size())  # A sum in SQL may be a `Decimal`.
+        except Exception as error:  # noqa: BLE001 - if the store has failed, its next use shows that
+            _logger.debug("%s does not tell its size: %s", self.url, with_origin(error))
+            return None
+        return size if 0 <= size < 1 << 63 else None
 
     def capacity(self) -> tuple[int, int]:
         """Return `Bounded.capacity`, or zeros if the engine has no limit of its own."""
