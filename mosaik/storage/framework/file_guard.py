@@ -10,6 +10,7 @@ Writes and syncs to a deleted file succeed, and its data is gone once it is clos
 | The lock or the watermark is lost. | It is written again. |
 | An engine's file was deleted or replaced. | The open engine is copied, and the copy takes its place. |
 | An engine's file was overwritten in place. | Nothing is left to copy. Reopening finds out what is lost. |
+| A write-ahead log was emptied. | Likewise, but closing saves what the engine has in memory. |
 | The directory was moved or unmounted. | Nothing is written, because a second store would diverge from it. |
 
 In every case the store is poisoned, so it is used again only after the usual checks of an open. The rescue
@@ -39,7 +40,7 @@ from mosaik._system.fs import HeldDirectory, stat_if_exists
 from mosaik._system.shortage import may_be_shortage
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import StorageError, StorageFull, StorageLost, UnexpectedStore
-from mosaik.storage.engine import Change, Engine, ListsFiles
+from mosaik.storage.engine import Change, Engine, FileEmptied, ListsFiles
 from mosaik.storage.framework.file_sizes import total_size
 from mosaik.storage.framework.fork_safety import close_engine, register_engine
 from mosaik.storage.framework.format.segments import all_segments
@@ -145,9 +146,9 @@ class FileGuard:
                 self.later_copies = [each for each in self.later_copies if each.exists()]
             except OSError as error:  # That proves no loss, and the next check may succeed.
                 _logger.debug("the files of a store could not be checked: %s", error)
-            if readable and self._place and not self.lost and not self._reads_back(readable):
-                self._is_overwritten = True
-                self.lost = [self._place.path]
+            if readable and self._place and not self.lost:
+                self.lost = self._find_overwritten(readable, self._place.path)
+                self._is_overwritten |= bool(self.lost)
         return not self.lost
 
     @contextmanager
@@ -175,7 +176,8 @@ class FileGuard:
 
     def error(self) -> StorageError:
         """Return the error that reports `lost`. It is `StorageLost` if the store may be reopened."""
-        found = f"{self.lost[0]} was deleted, moved or replaced while the store was open"
+        how = "emptied or overwritten" if self._is_overwritten else "deleted, moved or replaced"
+        found = f"{self.lost[0]} was {how} while the store was open"
         if not self._failure and (absent := self._never_seen.intersection(self.lost)):
             found = f"{min(absent)} was missing as soon as the store had opened"
             return UnexpectedStore(
@@ -266,17 +268,20 @@ class FileGuard:
         ours = (".rescued", ".replaced")
         return [each for each in found if each not in self._sidecars and each.suffix not in ours]
 
-    def _reads_back(self, readable: Engine) -> bool:
+    def _find_overwritten(self, readable: Engine, store: Path) -> list[Path]:
         latest, earlier = self._latest, self._earlier
         if self._lister is None or latest is None:
-            return True
+            return []
         if latest.segments:
             self._earlier = Change(log=latest.log, segments=latest.segments[-1:])
         try:
             self._lister.refresh()
-            return all(_is_stored(readable, each) for each in (latest, earlier) if each)
+            is_intact = all(_is_stored(readable, each) for each in (latest, earlier) if each)
+        except FileEmptied as error:
+            return [error.path]
         except Exception as error:  # noqa: BLE001 - a driver may raise anything
-            return may_be_shortage(error)
+            is_intact = may_be_shortage(error)
+        return [] if is_intact else [store]
 
     @contextmanager
     def _noting_failure(self) -> Generator[None]:
