@@ -50,6 +50,10 @@ from mosaik.storage.url import StorageURL
 #: per-process tables of open files, as SQLite does for its locks. The fork copied those tables, so
 #: this process can never use these stores.
 _inherited_locks: Final[set[Path]] = set()
+_READ_ONLY_REMEDY: Final = (
+    "even reading a store writes to it. Copy the node's data directory, and the store's if it is "
+    "elsewhere, to a writable volume with `cp -a`, and use the copy"
+)
 
 
 class StoreLock(FileLock):
@@ -66,9 +70,13 @@ class StoreLock(FileLock):
                 "node`, use `mosaik member inspect` or `mosaik backup`"
             ) from error
         except OSError as error:
+            remedy = (
+                "the store's directory must be writable by this user, on a file system with locks"
+            )
+            if error.errno == errno.EROFS:
+                remedy = _READ_ONLY_REMEDY
             raise StorageUnavailable(
-                f"the lock file {path} cannot be opened and locked: {error.strerror}; the store's directory "
-                f"must be writable by this user, on a file system with locks"
+                f"the lock file {path} cannot be opened and locked: {error.strerror}; {remedy}"
             ) from error
         if path in _inherited_locks:
             self.release()
@@ -292,6 +300,8 @@ def unavailable(problem: str, url: str) -> StorageUnavailable:
             "; run as the owner of the store's directory, or make it writable by this user, with all "
             "its files"
         )
+    elif os.strerror(errno.EROFS) in problem:
+        problem += f"; {_READ_ONLY_REMEDY}"
     return StorageUnavailable(problem, url=url)
 
 

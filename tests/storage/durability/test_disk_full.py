@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -142,3 +143,19 @@ def test_unwritable_part_of_a_store_gets_a_remedy_that_works(pattern: str, tmp_p
     for path in filter(Path.exists, paths):  # The attempt may have deleted an obsolete one.
         path.chmod(0o700)
     open_storage(backend, peer=PEER, data_dir=tmp_path).close()
+
+
+@pytest.mark.root
+def test_store_on_a_read_only_volume_gets_a_remedy_that_works(
+    durable_backend: str, tmp_path: Path
+) -> None:
+    volume = tmp_path / "volume"
+    with disk(volume, "64m") as remount:
+        with open_storage(durable_backend, peer=PEER, data_dir=volume) as store:
+            store.log(identity()).append(entries(3))
+        remount("64m,ro")
+        with pytest.raises(StorageUnavailable, match=r"Copy .* to a writable volume"):
+            open_storage(durable_backend, peer=PEER, data_dir=volume)
+        copy = shutil.copytree(volume, tmp_path / "copy")
+    with open_storage(durable_backend, peer=PEER, data_dir=copy) as store:
+        assert store.log(identity()).last_id.index == 3

@@ -1,0 +1,45 @@
+"""The error for an application's listener on all engines of SQLAlchemy, which mosaik's own run too."""
+
+from __future__ import annotations
+
+import os
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+from mosaik.errors import StorageUnavailable
+from mosaik.storage.backends.sql.dialect import Dialect
+from mosaik.storage.stacks import Line, lines_of
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection, Engine
+
+
+def open_connection(engine: Engine, dialect: Dialect, url: str) -> Connection:
+    """Connect, and name the listener if one raises."""
+    from sqlalchemy.exc import DBAPIError
+
+    try:
+        return engine.connect()
+    except Exception as error:  # A listener may raise anything.
+        cause = error.orig if isinstance(error, DBAPIError) and error.orig else error
+        listener = _listener_in(error)
+        if listener is None or (cause is not error and dialect.is_transient(cause)):
+            raise
+        text = str(cause).partition("\n")[0]
+        raise StorageUnavailable(
+            f"the application's SQLAlchemy listener {listener.function}() at {listener.file}:"
+            f"{listener.number} failed on mosaik's connection: {text}. A listener on the class Engine "
+            "or Pool runs for every database; register it on the application's own engine instead",
+            url=url,
+        ) from error
+
+
+def _listener_in(error: Exception) -> Line | None:
+    """Return the line at which a traceback first leaves SQLAlchemy, if an event has led there."""
+    import sqlalchemy
+
+    package = os.path.dirname(sqlalchemy.__file__) + os.sep
+    for caller, called in pairwise(lines_of(error)):
+        if not called.file.startswith(package):
+            return called if caller.file.startswith(f"{package}event{os.sep}") else None
+    return None
