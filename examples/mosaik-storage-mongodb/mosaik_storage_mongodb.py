@@ -123,5 +123,10 @@ class MongoStore(AsyncStorage[Any]):
         async for each in await self.client.admin.aggregate(pipeline):
             await self.client.admin.command("killSessions", [{"id": each["lsid"]["id"]}])
 
+    async def size(self) -> int:
+        # The server keeps this count of uncompressed bytes, so nothing is scanned.
+        shards = await self.rows.aggregate([{"$collStats": {"storageStats": {}}}])
+        return sum([each["storageStats"]["size"] async for each in shards])
+
     async def close(self) -> None:
         await self.client.close()

@@ -83,12 +83,14 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """A summary of a store. Ids are in hex.
 
     ``url`` has no password. ``corruption`` says why it could not be opened, and is empty if it could.
+    ``size`` is in bytes, or None if unknown.
     """
 
     url: str
     peer: str = ""
     store: str = ""
     engine: str = ""
+    size: int | None = None
     capabilities: tuple[str, ...] = ()
     settings: Mapping[str, str] = {}
     logs: tuple[StoredLogReport, ...] = ()
@@ -121,6 +123,7 @@ def _store_report(store: EngineStore) -> StoreReport:
         peer=metadata.peer.hex(),
         store=metadata.store.hex(),
         engine=description.engine,
+        size=store.size(),
         capabilities=tuple(sorted(description.capabilities)),
         settings=description.settings,
         logs=tuple(_log_report(store, group, identity) for group, identity in survey_logs(store)),

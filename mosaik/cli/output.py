@@ -164,12 +164,26 @@ def format_members(report: GroupReport) -> list[str]:
             printable(member.version or "-"),
             member.machine_version or "-",
             "-" if member.lag is None else f"{member.lag:,}",
+            printable(member.backend or "-"),
+            "-" if member.log_bytes is None else format_size(member.log_bytes),
             printable(member.name or "-"),
             printable(member.zone or "-"),
         )
         for member in report.members
     ]
-    header = ("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG", "NAME", "ZONE")
+    header = (
+        "MEMBER",
+        "ROLE",
+        "STATE",
+        "ADDRESS",
+        "VERSION",
+        "CODE",
+        "LAG",
+        "BACKEND",
+        "LOG",
+        "NAME",
+        "ZONE",
+    )
     has_zones = any(member.zone for member in report.members)
     return format_table([row if has_zones else row[:-1] for row in (header, *rows)])
 

@@ -69,6 +69,10 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         "Entries in the log that are not pruned.",
         lambda group: group.log.last_index - group.log.pruned_index if group.log else None,
     ),
+    "log_bytes": (
+        "The size of the log's store, which other groups may share.",
+        lambda group: group.log.size if group.log else None,
+    ),
     "log_since_snapshot_bytes": (
         "The size of the entries that were applied after the newest snapshot.",
         lambda group: group.bytes_since_snapshot,

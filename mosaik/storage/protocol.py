@@ -220,7 +220,8 @@ def has_size(store: object) -> bool:
     # A property is not evaluated: it might query the store, and on the wrong thread.
     if not inspect.isfunction(inspect.getattr_static(store, "size", None)):
         return False
-    return _accepts(cast("Any", store).size, 0)
+    method = cast("Any", store).size
+    return _accepts(method, 0) and inspect.iscoroutinefunction(method) == is_async(store)
 
 
 def require_storage(store: object) -> None:

@@ -37,6 +37,10 @@ REFERENCE = (DOCS / "reference" / "metrics.md").read_text()
 needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
 
 
+async def until_log_is_measured(registry: CollectorRegistry) -> None:
+    await until(lambda: b"\nmosaik_group_log_bytes{" in generate_latest(registry))
+
+
 def promtool(*arguments: str | Path, text: str = "") -> None:
     command = ["promtool", *map(str, arguments)]
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
@@ -155,6 +159,7 @@ async def test_clients_are_counted_while_they_are_connected() -> None:
 async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems() -> None:
     async with Network("test") as network, await start_group(network):
         registry = registry_of(network, max_groups=1)
+        await until_log_is_measured(registry)
         series = len(generate_latest(registry).splitlines())
         async with await start_group(network) as omitted:
             await omitted.execute(Counter.Increment(1))
@@ -169,6 +174,7 @@ async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_pro
 async def test_reference_lists_every_metric_with_its_type_and_labels(
     registry: CollectorRegistry,
 ) -> None:
+    await until_log_is_measured(registry)
     rows = re.findall(r"^\| `(mosaik_\w+)` \| (\w+) \|([^|]*)\|", REFERENCE, re.MULTILINE)
     assert {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows} == {
         family.name + ("_total" if family.type == "counter" else ""): (

@@ -170,6 +170,7 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
         fields += [
             ("store", log.url),
             ("engine", log.engine),
+            ("store size", "unknown" if log.size is None else format_size(log.size)),
             ("capabilities", ", ".join(log.capabilities) or "none"),
             ("last pruned", log.pruned_index or "none"),
         ]

@@ -54,6 +54,7 @@ async def status(
 
     The report comes from the leader, or from another member if no leader answers. LAG is the number of
     committed entries that a member lacks. VERSION is that of mosaik, and CODE that of the state machine.
+    LOG is the size of the member's log store.
 
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 

@@ -60,6 +60,7 @@ def _store_fields(report: StoreReport) -> _Fields:
         ("node", report.peer[:10]),
         ("store id", report.store),
         ("engine", report.engine),
+        ("size", "unknown" if report.size is None else format_size(report.size)),
         ("capabilities", ", ".join(report.capabilities) or "none"),
         ("settings", ", ".join(f"{name}={value}" for name, value in report.settings.items())),
         ("logs", len(report.logs)),

@@ -81,12 +81,13 @@ function figure(name, value, detail, tone = false) {
 
 export function membersView(group) {
   if (!group.members.length) {
-    return html("tr", {}, html("td", { colspan: 7, class: "muted" }, "This node knows no members yet."));
+    return html("tr", {}, html("td", { colspan: 8, class: "muted" }, "This node knows no members yet."));
   }
   return group.members.map((member) => {
     const [state, stateTone] = stateOf(member, group);
     const role = member.is_leader ? "Leader" : capitalized(member.role);
     const machine = member.machine_version && html("span", { class: "muted" }, ` machine v${member.machine_version}`);
+    const size = member.log_bytes !== null && html("span", { class: "muted" }, ` ${bytes(member.log_bytes)}`);
     return html(
       "tr",
       {},
@@ -102,6 +103,7 @@ export function membersView(group) {
       html("td", { "data-label": "State" }, html("span", { class: `dot ${stateTone}` }, state)),
       html("td", { "data-label": "Address", title: member.addresses.join(", ") }, member.addresses[0] ?? "–"),
       html("td", { "data-label": "Version" }, member.version ?? "–", machine),
+      html("td", { "data-label": "Log" }, member.backend ?? "–", size),
       html("td", { "data-label": "Match index", class: "number" }, count(member.match_index)),
       html("td", { "data-label": "Lag", class: "number" }, count(member.lag)),
     );
@@ -140,7 +142,7 @@ export function logView(group) {
       fact("Snapshot", snapshot ? `up to ${count(snapshot.index)} (${bytes(snapshot.size)})` : "none yet"),
       fact("Uncommitted", counted(Math.max(last - committed, 0), "entry", "entries")),
       fact("Applied index", count(group.applied), group.restoring && " (restoring a snapshot)"),
-      log && fact("Store", html("span", { title: log.url }, log.engine)),
+      log && fact("Store", html("span", { title: log.url }, log.engine), log.size !== null && ` (${bytes(log.size)})`),
       group.transfers.map(({ direction, peer, transferred, size }) =>
         fact(`Snapshot ${direction === "upload" ? "to" : "from"} ${shortId(peer)}`, `${bytes(transferred)} of ${bytes(size)}`),
       ),

@@ -382,6 +382,9 @@ class StatusReply(_Message, frozen=True, tag=41):
     backup: BackupStatus | None = None
     #: Codes that must not be in ``problems``, where mosaik 0.13 takes an unknown one for ill health.
     notices: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
+    #: As in `MemberReport`. None from mosaik 0.13.
+    backend: _Text | None = None
+    log_bytes: Count | None = None
 
     @property
     def all_problems(self) -> tuple[str, ...]:

@@ -186,14 +186,31 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         fitting_quota=running.state.fitting_quota,
         backup=describe_backup(running),
         notices=tuple(code for code in codes if code in NOTICES),
+        backend=_backend(running),
+        log_bytes=_log_bytes(running),
     )
+
+
+def _backend(running: RunningGroup) -> str | None:
+    if running.opened is None:
+        return None
+    scheme = running.opened.store.url.partition(":")[0]
+    return _as_wire_text(running.opened.describe().engine if scheme == "python" else scheme)
+
+
+def _log_bytes(running: RunningGroup) -> int | None:
+    return running.opened.store.last_size if running.opened is not None else None
+
+
+def _as_wire_text(name: str) -> str:
+    return name.encode("unicode_escape")[:64].decode()
 
 
 def old_key_uses(running: RunningGroup) -> tuple[str, ...]:
     """Name what must leave the old key on this node before the group does, as a `StatusReply` can."""
     new = running.config.keys.accepted[0]
     names = (each.name for each in running.node.key_uses.before(new) if each.must_precede(new))
-    return tuple(name.encode("unicode_escape")[:64].decode() for name in islice(names, 16))
+    return tuple(map(_as_wire_text, islice(names, 16)))
 
 
 def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:
@@ -285,6 +302,8 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
                 lag=None if match_index is None else max(0, commit_index - match_index),
                 applied=applier.applied if is_self else reply.applied if reply else None,
                 key=key.fingerprint.hex() if (key := proven_key(running, peer)) else None,
+                backend=_backend(running) if is_self else reply.backend if reply else None,
+                log_bytes=_log_bytes(running) if is_self else reply.log_bytes if reply else None,
             )
         )
     return tuple(reports)
@@ -329,6 +348,7 @@ def _log_report(running: RunningGroup) -> LogReport | None:
         suspect=(view.last_index + 1, view.suspect_index) if view.suspect_index else None,
         unserved=tuple(each.group.hex() for each in running.guard.unserved_logs()[:100]),
         shared_with=tuple(peer.hex() for peer in running.state.server_peers),
+        size=opened.store.last_size,
     )
 
 

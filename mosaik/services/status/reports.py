@@ -56,6 +56,9 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
             knows that of other members.
         key: The fingerprint, in hex, of the newest group key that it has proved to this node, or None
             if it is not connected.
+        backend: The scheme of its store's URL, such as ``"lmdb"``, or else the name of its `Storage`
+            class. None if it has not said, like mosaik 0.13, or its store is closed. Provisional.
+        log_bytes: Its `LogReport.size`, or None if unknown. Provisional.
     """
 
     peer: str
@@ -75,6 +78,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     applied: int | None = None
     key: str | None = None
     read_lease: str | None = None
+    backend: str | None = None
+    log_bytes: int | None = None
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,6 +98,8 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
             not run on this node.
         shared_with: The ids, in hex, of the other members whose logs are on the same server. They
             fail together with this one.
+        size: The bytes that the store took when it was last measured, for all groups that share it. None
+            if it cannot tell, or has only just opened. Provisional.
     """
 
     url: str
@@ -104,6 +111,7 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     suspect: tuple[int, int] | None
     unserved: tuple[str, ...] = ()
     shared_with: tuple[str, ...] = ()
+    size: int | None = None
 
 
 class SnapshotReport(msgspec.Struct, frozen=True, kw_only=True):

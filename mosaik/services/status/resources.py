@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 The watch asks the system, not the state machines. So it also sees the application, the workers that share a
 container with the node, and other users of a volume. It measures on threads, and the status reads the last
-result. Memory, disks and the backups' shares are measured separately, because a volume can hang.
+result. Memory, disks, the backups' shares and the logs are measured separately, because a volume can hang.
 
 A snapshot needs room. On disk it is written before an old one is deleted. In memory, it keeps the old
 version of whatever changes meanwhile, which can be the whole state. So a resource is low once less than a
@@ -32,6 +32,7 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.services.backup.service import shipper_of
+from mosaik.services.status.log_sizes import watch_log_sizes
 from mosaik.services.status.problems.resources import describe_shortage
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.url import StorageURL
@@ -172,7 +173,7 @@ class ResourceWatch:
         self._shares: Final[list[ResourceReport]] = []
         self._tasks: list[asyncio.Task[None]] = []
         # The exit of the process must not wait for a volume that hangs.
-        self._threads: Final = LastingExecutor(3, "mosaik-resources", exit_wait=0)
+        self._threads: Final = LastingExecutor(4, "mosaik-resources", exit_wait=0)
 
     def reports(self) -> tuple[ResourceReport, ...]:
         return (*self._memory, *self._disks, *self._shares)
@@ -182,6 +183,7 @@ class ResourceWatch:
             self._repeat(self._measure_memory, self._memory, _MEMORY_INTERVAL),
             self._repeat(self._measure_disks, self._disks, _DISK_INTERVAL),
             self._repeat(self._measure_shares, self._shares, _DISK_INTERVAL),
+            watch_log_sizes(self._groups, self._threads),
         ]
         self._tasks = [asyncio.create_task(each, name="mosaik resources") for each in watches]
 

@@ -57,6 +57,7 @@ from mosaik.errors import (
 )
 from mosaik.storage.adapter.commands import CommandSource
 from mosaik.storage.adapter.self_test import run_self_test, would_overwrite
+from mosaik.storage.adapter.size import SizeMethod
 from mosaik.storage.adapter.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
@@ -153,7 +154,7 @@ class StorageEngine(CommandSource):
         if callable(getattr(store, "rewrite", None)):
             self.rewrite = self._store.rewrite  # Only then does this engine implement `Rewrites`.
         if has_size(store):
-            self.size = self._store.size  # Likewise for `HasSize`.
+            self.size = SizeMethod(self._store)  # Likewise for `HasSize`.
         try:
             self._store.expected_state = self._store.state() or None
             self._initial_state = self._decode_state(self._store.expected_state)

@@ -70,8 +70,8 @@ class StoreThread:
     def rewrite(self) -> None:
         self._call("rewrite", _finished)
 
-    def size(self) -> Any:
-        return self._call("size", _finished)
+    def size(self) -> int:
+        return self._call("size", int)  # A sum in SQL may be a `Decimal`.
 
     def reopen(self) -> None:
         self._disconnect()

@@ -14,7 +14,7 @@ is then *poisoned*: it refuses every further call, and it releases the engine at
 be reopened. Losing the connection to a remote store has the same effect, whichever call detects it.
 
 An engine is used by one thread at a time, so a lock serializes all calls. In a running node the writer
-thread is the only caller.
+thread is the only caller, except of `size`.
 
 `mosaik.storage.framework.open` constructs the store. `mosaik.storage.framework.maintenance` has the
 operations that only offline tools use.
@@ -50,6 +50,7 @@ from mosaik.errors import (
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
+from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import (
     INTERRUPTS,
@@ -133,7 +134,9 @@ class EngineStore:
         self._guard = guard
         self.rewriter: Final = engine if isinstance(engine, Rewrites) else None
         self.bounded: Final = engine if isinstance(engine, Bounded) else None
-        self._sized = engine if isinstance(engine, HasSize) else None
+        self._sized: Final = engine if isinstance(engine, HasSize) else None
+        #: A recent result of `size`, which a running node keeps here for its status.
+        self.last_size: int | None = None
         self._description = engine.describe()
         self._slots: dict[bytes, LogSlot] = {}
         self._poison: BaseException | None = None
@@ -333,11 +336,11 @@ class EngineStore:
         if self._sized is None:
             return None
         try:
-            size = int(self._sized.size())  # A sum in SQL may be a `Decimal`.
+            size = self._sized.size()
         except Exception as error:  # noqa: BLE001 - if the store has failed, its next use shows that
             _logger.debug("%s does not tell its size: %s", self.url, with_origin(error))
             return None
-        return size if 0 <= size < 1 << 63 else None
+        return size if isinstance(size, int) and 0 <= size <= MAX_COUNT else None
 
     def capacity(self) -> tuple[int, int]:
         """Return `Bounded.capacity`, or zeros if the engine has no limit of its own."""

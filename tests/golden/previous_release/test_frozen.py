@@ -10,23 +10,27 @@ from mosaik.encoding.codec import PlainCodec
 from mosaik.replica.bonds.wire import StatusReply
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.services.server.operator_protocol import OperatorRequest
+from mosaik.services.status import GroupReport
 from mosaik.storage.backup.format import BackupHeader
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], str] = {
-    BackupHeader: ", clock_offset_ms=None",
-    RunHeader: ", clock_offset_ms=0",
-    StatusReply: ", backup=None, notices=[]",
-    OperatorRequest: "knows_notices=False",
+APPENDED: dict[type[msgspec.Struct], list[str]] = {
+    BackupHeader: [", clock_offset_ms=None"],
+    RunHeader: [", clock_offset_ms=0"],
+    StatusReply: [", backup=None, notices=[], backend=None, log_bytes=None"],
+    OperatorRequest: ["knows_notices=False"],
+    GroupReport: [", backend=None, log_bytes=None", ", size=None"],  # Of its members and its log.
 }
 
 
 def begins_with(new: Any, old: Any) -> bool:
-    """Return True if two decoded messages differ only by further items at the ends of arrays."""
-    if not isinstance(old, list):
+    """Return True if two decoded messages differ only by further items at the ends of arrays and maps."""
+    if isinstance(old, dict):
+        return begins_with([*new.items()], [*cast("dict[object, object]", old).items()])
+    if not isinstance(old, list | tuple):
         return bool(new == old)
     items = cast("list[object]", old)
     return len(new) >= len(items) and all(map(begins_with, new, items))
@@ -40,7 +44,10 @@ def is_extended(sample: str) -> bool:
             codec, old = PlainCodec[Any](cls), bytes.fromhex(digits)
             value = codec.decode(old)
             is_kept = begins_with(msgpack.decode(codec.encode(value)), msgpack.decode(old))
-            return is_kept and show(value).replace(f"{fields})", ")") == meaning
+            shown = show(value)
+            for each in fields:
+                shown = shown.replace(f"{each})", ")")
+            return is_kept and shown == meaning
     return False
 
 
