@@ -1,6 +1,7 @@
 """``make bench``: measures whole applications, servers, storage backends and single features.
 
-``make bench ARGS="--only applications --runs 1 --seconds 1"`` is a quick look.
+``make bench ARGS="--only applications --runs 1 --seconds 1"`` is a quick look. Each part imports
+its own modules, so `storage` runs without the libraries of the others.
 """
 
 from __future__ import annotations
@@ -18,36 +19,8 @@ from pathlib import Path
 
 import msgspec
 
-from bench import (
-    backup,
-    busy,
-    encryption,
-    indexes,
-    ledger,
-    machines,
-    many_groups,
-    monitoring,
-    snapshots,
-)
-from bench.applications import bank
-from bench.applications import compare as applications
-from bench.applications.systems import SYSTEMS, add_commit
-from bench.applications.tables import tables as application_tables
-from bench.baseline import compare as baseline
-from bench.chart import draw_applications, draw_disk_usage, draw_servers
-from bench.clients import crowd, failover, locks, startup
-from bench.groups import flood, turns
-from bench.groups.compare import Comparison, compare
-from bench.groups.on_etcd import Etcd
-from bench.groups.on_mosaik import Mosaik
-from bench.groups.rows import DEFAULT_ROWS, ROWS
 from bench.groups.system import System, Workload
-from bench.groups.tables import tables, turn_tables
-from bench.keys import compare as keys
 from bench.report import DOCS, ROOT, Report, write
-from bench.stalls import compare as stalls
-from bench.storage import run as run_storage
-from mosaik.cli.node.run import run_async
 
 __all__ = ["main"]
 
@@ -67,8 +40,9 @@ DELAY = 0.001
 
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmarks and print their tables. Return 1 if a row or a measurement of mosaik failed."""
-    parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=PUBLISHED)
+    selector = argparse.ArgumentParser(prog="make bench", add_help=False)
+    selector.add_argument("--only", nargs="+", choices=PARTS, default=PUBLISHED)
+    parser = argparse.ArgumentParser(prog="make bench", description=__doc__, parents=[selector])
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
@@ -78,22 +52,8 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
-    parser.add_argument(
-        "--systems",
-        nargs="+",
-        choices=SYSTEMS,
-        default=list(SYSTEMS),
-        help="the systems of `applications`",
-    )
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
-    parser.add_argument(
-        "--rows",
-        nargs="+",
-        choices=ROWS,
-        default=DEFAULT_ROWS,
-        metavar="ROW",
-        help="the rows of `versus-etcd`: %(choices)s",
-    )
+    if selector.parse_known_args(arguments)[0].only != ["storage"]:
+        _add_system_options(parser)
     parser.add_argument("--turn-seconds", type=float, default=2.0, help="duration of a row's turns")
     parser.add_argument(
         "--postgres",
@@ -120,9 +80,9 @@ def main(arguments: Sequence[str]) -> int:
     has_failed = False
     for name in options.only:
         report = PARTS[name](options)
-        has_failed |= _has_failed(report.data)
+        has_failed |= report.has_failed
         text = f"{_machine()}\n\n{report.text}"
-        results[name] = report._asdict()
+        results[name] = {"text": report.text, "data": report.data}
         if not options.json:
             print(f"### {name}\n\n{text}\n", flush=True)
         if options.write:
@@ -132,15 +92,37 @@ def main(arguments: Sequence[str]) -> int:
     return int(has_failed)
 
 
-def _has_failed(data: object) -> bool:
-    if isinstance(data, applications.Results):
-        return any(SYSTEMS[name].is_mosaik for name in data.failures)
-    if isinstance(data, Comparison):
-        return any(each.system.startswith("mosaik") for each in data.failures)
-    return isinstance(data, turns.Turns) and bool(data.failures)
+def _add_system_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options whose choices need the drivers of the compared systems."""
+    from bench.applications.systems import SYSTEMS
+    from bench.groups.rows import DEFAULT_ROWS, ROWS
+
+    parser.add_argument(
+        "--systems",
+        nargs="+",
+        choices=SYSTEMS,
+        default=list(SYSTEMS),
+        help="the systems of `applications`",
+    )
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument(
+        "--rows",
+        nargs="+",
+        choices=ROWS,
+        default=DEFAULT_ROWS,
+        metavar="ROW",
+        help="the rows of `versus-etcd`: %(choices)s",
+    )
 
 
 def _applications(options: argparse.Namespace) -> Report:
+    from bench.applications import bank
+    from bench.applications import compare as applications
+    from bench.applications.systems import SYSTEMS, add_commit
+    from bench.applications.tables import tables as application_tables
+    from bench.chart import draw_applications
+    from mosaik.cli.node.run import run_async
+
     compared = [name for name in options.systems if options.against and SYSTEMS[name].is_mosaik]
     earlier = [add_commit(name, options.against) for name in compared]
     measured = applications.run(
@@ -150,30 +132,55 @@ def _applications(options: argparse.Namespace) -> Report:
     if options.write and results.rows:
         draw_applications(DOCS / "images" / "applications.svg", results.rows, _machine())
     method = f"Medians of {options.runs} turns of {options.seconds:g} s."
-    return Report(f"{method}\n\n{application_tables(results)}", results)
+    has_failed = any(SYSTEMS[name].is_mosaik for name in results.failures)
+    return Report(f"{method}\n\n{application_tables(results)}", results, has_failed)
 
 
 def _storage(options: argparse.Namespace) -> Report:
-    return Report.of_tables(run_storage(runs=options.runs))
+    from mosaik.cli.storage.bench import format_comparison, measure
+
+    directory = Path(tempfile.gettempdir())
+    comparison = measure(options.stores, directory, options.runs * options.seconds)
+    text = "\n".join(["```text", *format_comparison(comparison), "```"])
+    return Report(text, comparison, not comparison.stores)
 
 
 def _groups(options: argparse.Namespace) -> Report:
+    from bench.groups.compare import compare
+    from bench.groups.on_etcd import Etcd
+    from bench.groups.on_mosaik import Mosaik
+    from bench.groups.tables import tables
+    from mosaik.cli.node.run import run_async
+
     systems: list[System] = [*map(Mosaik, options.stores), Etcd()]
     workloads = [WORKLOADS[name] for name in options.workloads]
     comparison = run_async(compare(systems, workloads, runs=options.runs, seconds=options.seconds))
-    return Report(tables(comparison), comparison)
+    has_failed = any(each.system.startswith("mosaik") for each in comparison.failures)
+    return Report(tables(comparison), comparison, has_failed)
 
 
 def _delay(options: argparse.Namespace) -> Report:
+    from bench.groups.compare import compare
+    from bench.groups.on_etcd import Etcd
+    from bench.groups.on_mosaik import Mosaik
+    from bench.groups.tables import tables
+    from mosaik.cli.node.run import run_async
+
     systems: list[System] = [Mosaik(options.stores[-1]), Etcd()]
     workloads = [WORKLOADS[name] for name in ("put-1", "put-256", "get-1")]
     comparison = run_async(
         compare(systems, workloads, runs=1, seconds=options.seconds, delay=DELAY, kill=False)
     )
-    return Report(tables(comparison), comparison)
+    has_failed = any(each.system.startswith("mosaik") for each in comparison.failures)
+    return Report(tables(comparison), comparison, has_failed)
 
 
 def _versus_etcd(options: argparse.Namespace) -> Report:
+    from bench.chart import draw_servers
+    from bench.groups import turns
+    from bench.groups.tables import turn_tables
+    from mosaik.cli.node.run import run_async
+
     measured = turns.run(
         options.rows,
         options.stores[-1],
@@ -186,16 +193,23 @@ def _versus_etcd(options: argparse.Namespace) -> Report:
     if options.write and (rows := found.against_etcd()):
         draw_servers(DOCS / "images" / "benchmark.svg", rows)
     method = f"{options.runs} turns of {options.turn_seconds:g} s, on `{options.stores[-1]}`."
-    return Report(f"{method}\n\n{turn_tables(found)}", found)
+    return Report(f"{method}\n\n{turn_tables(found)}", found, bool(found.failures))
 
 
 def _records(options: argparse.Namespace) -> Report:
+    from bench.baseline import compare as baseline
+    from mosaik.cli.node.run import run_async
+
     commit = options.against or baseline.COMMIT
     measured = baseline.run(options.stores[-1], commit=commit, runs=options.runs)
     return Report.of_tables(run_async(measured))
 
 
 def _snapshots(options: argparse.Namespace) -> Report:
+    from bench import snapshots
+    from bench.chart import draw_disk_usage
+    from mosaik.cli.node.run import run_async
+
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # the client warns of each restarted node
     small, middle, large = options.puts // 10, options.puts // 3, options.puts
     runs: list[snapshots.Growth] = []
@@ -209,30 +223,44 @@ def _snapshots(options: argparse.Namespace) -> Report:
 
 
 def _machines(options: argparse.Namespace) -> Report:
+    from bench import machines
+    from mosaik.cli.node.run import run_async
+
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # the members warn that they are volatile
     rates = run_async(machines.run(options.runs * options.seconds))
     return Report.of_tables(f"{rates}\n\n{run_async(machines.snapshot_stalls(1_000_000))}")
 
 
 def _indexes(options: argparse.Namespace) -> Report:
+    from bench import indexes
+    from mosaik.cli.node.run import run_async
+
     return Report.of_tables(run_async(indexes.run(8 * options.runs)))
 
 
 def _calls(options: argparse.Namespace) -> Report:
-    from bench.calls import run  # It needs Pydantic.
+    from bench.calls import run
 
     return Report.of_tables(run(3 * options.runs))
 
 
 def _ledger(options: argparse.Namespace) -> Report:
+    from bench import ledger
+    from mosaik.cli.node.run import run_async
+
     return Report.of_tables(run_async(ledger.run(options.ledger_rows)))
 
 
 def _keys(options: argparse.Namespace) -> Report:
+    from bench.keys import compare as keys
+
     return Report.of_tables(keys.run(options.stores[-1], keys=options.keys, commit=options.against))
 
 
 def _clients(options: argparse.Namespace) -> Report:
+    from bench.clients import crowd, locks, startup
+    from mosaik.cli.node.run import run_async
+
     storage, runs, seconds = options.stores[-1], options.runs, options.seconds
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         directory = Path(name)
@@ -245,6 +273,9 @@ def _clients(options: argparse.Namespace) -> Report:
 
 
 def _failover(options: argparse.Namespace) -> Report:
+    from bench.clients import failover
+    from mosaik.cli.node.run import run_async
+
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         measured = failover.run(
             Path(name), options.stores[-1], processes=options.processes, runs=options.runs
@@ -253,46 +284,69 @@ def _failover(options: argparse.Namespace) -> Report:
 
 
 def _many_groups(options: argparse.Namespace) -> Report:
+    from bench import many_groups
+    from mosaik.cli.node.run import run_async
+
     return run_async(many_groups.run(options.stores[-1], seconds=options.seconds))
 
 
 def _monitoring(options: argparse.Namespace) -> Report:
+    from bench import monitoring
+    from mosaik.cli.node.run import run_async
+
     measured = monitoring.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
     return Report.of_tables(run_async(measured))
 
 
 def _flood(options: argparse.Namespace) -> Report:
+    from bench.groups import flood
+    from mosaik.cli.node.run import run_async
+
     measured = flood.run(options.stores[-1], runs=min(options.runs, 3), seconds=options.seconds)
     return Report.of_tables(run_async(measured))
 
 
 def _encryption(options: argparse.Namespace) -> Report:
+    from bench import encryption
+    from mosaik.cli.node.run import run_async
+
     measured = encryption.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
     return Report.of_tables(run_async(measured))
 
 
 def _backup(options: argparse.Namespace) -> Report:
+    from bench import backup
+    from mosaik.cli.node.run import run_async
+
     measured = backup.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
     return Report.of_tables(run_async(measured))
 
 
 def _busy(options: argparse.Namespace) -> Report:
+    from bench import busy
+    from mosaik.cli.node.run import run_async
+
     return Report.of_tables(run_async(busy.run(options.stores[-1], runs=options.runs)))
 
 
 def _stalls(options: argparse.Namespace) -> Report:
+    from bench.stalls import compare as stalls
+    from mosaik.cli.node.run import run_async
+
     measured = stalls.run(options.stores, runs=options.runs, entries=options.entries)
     return Report.of_tables(run_async(measured))
 
 
 def _streams(options: argparse.Namespace) -> Report:
-    from bench.streams.compare import run  # It needs the rivals' libraries.
+    from bench.streams.compare import run
+    from mosaik.cli.node.run import run_async
 
     return Report.of_tables(run_async(run(options.items, min(options.runs, 3))))
 
 
 def _tasks(options: argparse.Namespace) -> Report:
-    from bench.tasks.compare import run  # It needs psycopg.
+    from bench.tasks.compare import run
+    from mosaik.cli.node.run import run_async
 
     measured = run(
         options.stores[-1],

@@ -16,6 +16,7 @@ class Report(NamedTuple):
 
     text: str
     data: object
+    has_failed: bool = False
 
     @classmethod
     def of_tables(cls, text: str) -> Report:

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import subprocess
+import sys
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -24,7 +25,7 @@ from bench.groups.system import Workload
 from bench.groups.tables import tables
 from bench.load import ClosedLoop, Sample
 from bench.processes import ClientFailed, NotRun
-from bench.report import Report
+from bench.report import ROOT, Report
 from tests.platforms import needs_linux
 
 
@@ -168,3 +169,14 @@ async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name
         pytest.skip(results.not_run[name])
     assert results.failures == {}
     assert len(results.rows) == 2 + SYSTEMS[name].has_synchronous_client
+
+
+@pytest.mark.slow
+def test_storage_part_runs_without_the_modules_of_the_other_parts() -> None:
+    arguments = ["--only", "storage", "--stores", "sqlite", "--seconds", "0.01"]
+    command = [sys.executable, "-X", "importtime", "-m", "bench", *arguments]
+    done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
+    assert "bare file" in done.stdout
+    imported = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    own = {name for name in imported if name.startswith("bench.")}
+    assert own == {"bench.report", "bench.load", "bench.groups", "bench.groups.system"}

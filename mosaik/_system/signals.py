@@ -107,3 +107,25 @@ def interrupted_at_once() -> Generator[None]:
             previous = signal.signal(signal.SIGINT, signal.default_int_handler)
             stack.callback(signal.signal, signal.SIGINT, previous)
         yield
+
+
+@contextmanager
+def deferring_interrupt() -> Generator[Callable[[], None]]:
+    """Hold the first Ctrl-C until the block calls the given function, or ends. A second acts at once."""
+    is_interrupted = False
+
+    def raise_if_interrupted() -> None:
+        if is_interrupted:
+            raise KeyboardInterrupt
+
+    def hold(_signum: int, _frame: FrameType | None) -> None:
+        nonlocal is_interrupted
+        raise_if_interrupted()
+        is_interrupted = True
+
+    with ExitStack() as stack:
+        with suppress(ValueError):  # Only the main thread handles signals.
+            previous = signal.signal(signal.SIGINT, hold)
+            stack.callback(signal.signal, signal.SIGINT, previous)
+        yield raise_if_interrupted
+    raise_if_interrupted()

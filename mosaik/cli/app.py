@@ -56,7 +56,7 @@ _COMMANDS: Final = {
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
     "state": ("state", "Show or export the state of a Machine, and show its history."),
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
-    "storage": ("storage", "List and test backends, and delete a store."),
+    "storage": ("storage", "List, compare and test backends, and delete a store."),
     "stream": ("cluster.stream", "List streams and print their items."),
     "task": ("cluster.tasks", "List, retry, cancel and release the tasks of a Machine."),
     "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),

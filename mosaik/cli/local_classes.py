@@ -6,6 +6,8 @@ import sys
 from collections.abc import Iterable
 from typing import Final
 
+#: An argument of the form ``module:Class``.
+CLASS_NAME: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 _CLASS_URL: Final = re.compile(r"\bpython:.*[?&]class=")
 
 

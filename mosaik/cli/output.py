@@ -83,6 +83,18 @@ def print_admin_warnings() -> list[str]:
     return handler.printed
 
 
+@contextmanager
+def hide_log(name: str) -> Generator[None]:
+    """Hide the warnings and errors of a logger while the block runs."""
+    logger = logging.getLogger(name)
+    level = logger.level
+    logger.setLevel(logging.CRITICAL)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
+
+
 def confirm(consequences: Iterable[str], word: str) -> None:
     """Print the consequences of a destructive operation, and require the user to type a word."""
     for line in consequences:

@@ -1,4 +1,4 @@
-"""``mosaik storage``: list and test storage backends, and delete a store."""
+"""``mosaik storage``: list, compare and test storage backends, and delete a store."""
 
 from typing import Final
 
@@ -8,6 +8,7 @@ from mosaik.cli.lazy import LazyCommand, LazyGroup
 
 _COMMANDS: Final = {
     "list": LazyCommand("mosaik.cli.storage.backends:list_", "List the installed backends."),
+    "bench": LazyCommand("mosaik.cli.storage.bench:bench", "Compare backends on this disk."),
     "check": LazyCommand(
         "mosaik.cli.storage.check:check", "Run the conformance tests on a backend."
     ),
@@ -17,4 +18,4 @@ _COMMANDS: Final = {
 
 @click.group(cls=LazyGroup, lazy=_COMMANDS)
 def storage() -> None:
-    """List and test backends, and delete a store."""
+    """List, compare and test backends, and delete a store."""

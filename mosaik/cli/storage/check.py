@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import json
-import logging
-import re
 import textwrap
 from collections import Counter
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import click
 import msgspec
 
 from mosaik._util.validation import did_you_mean
-from mosaik.cli.local_classes import search_working_directory
+from mosaik.cli.local_classes import CLASS_NAME, search_working_directory
 from mosaik.cli.options import json_option
-from mosaik.cli.output import print_lines, progress_bar
+from mosaik.cli.output import hide_log, print_lines, progress_bar
 from mosaik.errors import ConfigError
 from mosaik.storage.adapter.plugin import class_url
 from mosaik.storage.url import StorageURL
@@ -27,7 +24,6 @@ if TYPE_CHECKING:
 
 
 _WIDTH: Final = 96
-_CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 #: The exit status if nothing failed, but a declared guarantee was not verified.
 _NOT_VERIFIED: Final = 7
 #: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
@@ -115,7 +111,7 @@ def check(
         return
     if unknown := set(waive) - set(Guarantee):
         raise ConfigError(f"unknown guarantee {min(unknown)}; choose from {', '.join(Guarantee)}")
-    if _CLASS.fullmatch(url):
+    if CLASS_NAME.fullmatch(url):
         search_working_directory()
         url = class_url(url, "{dir}/store")
     if postgres and server:
@@ -130,7 +126,8 @@ def check(
         else BackendUnderTest(url if server else url_template(url), server=server)
     )
     selected = _select_rules([*only, *(_QUICK if quick else ())])
-    with progress_bar("checking", len(selected), "rules") as count, _hide_warnings():
+    # The rules provoke warnings and errors on purpose.
+    with progress_bar("checking", len(selected), "rules") as count, hide_log("mosaik"):
         card = check_backend(
             backend,
             seed=seed,
@@ -180,18 +177,6 @@ def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
             )
         selected.update(matches)
     return [each for each in rules() if each in selected or not only]
-
-
-@contextmanager
-def _hide_warnings() -> Generator[None]:
-    """Hide the warnings and errors that the rules provoke on purpose."""
-    logger = logging.getLogger("mosaik")
-    level = logger.level
-    logger.setLevel(logging.CRITICAL)
-    try:
-        yield
-    finally:
-        logger.setLevel(level)
 
 
 def _explanations(card: ReportCard) -> Generator[str]:

@@ -1,0 +1,1 @@
+"""The benchmark of log stores behind ``mosaik storage bench``."""

@@ -1,0 +1,94 @@
+"""The benchmark's results, and the advice that follows from them.
+
+Other work on the computer changes all times, so only those of the same turn are compared. A store is
+faster than another if it wins nearly every turn by a margin. Any other difference counts as noise.
+"""
+
+from collections.abc import Callable, Sequence
+from statistics import median
+from typing import Final
+
+import msgspec
+
+#: With fewer turns, a store could win nearly all by chance.
+MIN_TURNS: Final = 8
+_MARGIN: Final = 1.1
+_SHARE_OF_TURNS: Final = 0.8
+
+
+class Turn(msgspec.Struct, frozen=True):
+    """The figures of one store in one turn. Rates are in entries."""
+
+    commit_p50_ms: float
+    batched_per_second: float
+    read_per_second: float | None
+
+
+class Measurement(msgspec.Struct, frozen=True, kw_only=True):
+    """The figures of one store. Rates are the medians of the turns, and None is unknown."""
+
+    name: str
+    power_safe: bool
+    commit_p50_ms: float
+    commit_p99_ms: float
+    batched_per_second: float
+    read_per_second: float | None
+    bytes_per_entry: float | None
+    turns: Sequence[Turn]
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """A store that could not be measured."""
+
+    name: str
+    problem: str
+
+
+class Comparison(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of the benchmark. The bare file was below ``directory``."""
+
+    directory: str
+    bare_file: Measurement
+    stores: Sequence[Measurement]
+    failures: Sequence[Failure]
+    advice: str
+
+
+def advise(stores: Sequence[Measurement]) -> str:
+    """Return one sentence on which store to choose. Only those that survive a power loss compete."""
+    safe = [store for store in stores if store.power_safe]
+    if not safe:
+        return "No store that survives a power loss was measured, so there is none to recommend."
+    if len(safe) == 1:
+        return (
+            f"Only {safe[0].name} ran and survives a power loss; name another to compare it with."
+        )
+    if len(safe[0].turns) < MIN_TURNS:
+        return "There were too few turns to tell a difference from noise; raise --seconds."
+    singles = _fastest(safe, lambda turn: turn.commit_p50_ms)
+    batches = _fastest(safe, lambda turn: 1 / turn.batched_per_second)
+    both = [name for name in singles if name in batches]
+    if not both:
+        return (
+            f"Choose {' or '.join(singles)} for the fastest single commits, and "
+            f"{' or '.join(batches)} for the fastest batches."
+        )
+    if len(both) > 1:
+        choice = "sqlite, which needs no driver" if "sqlite" in both else "by ease of operation"
+        names = f"{', '.join(both[:-1])} and {both[-1]}"
+        return f"The differences in writing between {names} are noise, so choose {choice}."
+    return (
+        f"For speed choose {both[0]}: each other store was slower in single commits or in batches."
+    )
+
+
+def _fastest(stores: Sequence[Measurement], cost: Callable[[Turn], float]) -> list[str]:
+    """Return the names of the best store and of those that it does not clearly beat."""
+    best = min(stores, key=lambda store: median(map(cost, store.turns)))
+
+    def is_beaten(store: Measurement) -> bool:
+        pairs = zip(best.turns, store.turns, strict=True)
+        losses = sum(cost(own) > _MARGIN * cost(winner) for winner, own in pairs)
+        return losses >= _SHARE_OF_TURNS * len(store.turns)
+
+    return [store.name for store in stores if not is_beaten(store)]
