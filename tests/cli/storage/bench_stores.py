@@ -35,11 +35,8 @@ class Remote(Storage[Any]):
         if self.fault == "interrupt" and len(batch.entries) > 50:
             self.fault = ""
             signal.raise_signal(signal.SIGINT)
-        if batch.delete and len(self.rows) > 50:
-            if self.fault == "no-deletion":
-                raise RuntimeError("the server is gone")
-            if self.fault == "late-interrupt":
-                signal.raise_signal(signal.SIGINT)
+        if self.fault == "no-deletion" and batch.delete and len(self.rows) > 50:
+            raise RuntimeError("the server is gone")
         for first, last in batch.delete:
             for index, _ in self.read(first, last):
                 del self.rows[index]

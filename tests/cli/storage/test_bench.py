@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 from collections.abc import Iterator
 from contextlib import closing
 from io import FileIO
@@ -87,9 +88,20 @@ def test_bench_reports_each_failure_in_one_line_and_removes_all_stores(
     assert not os.listdir()
 
 
-@pytest.mark.parametrize("fault", ["interrupt", "late-interrupt"])
-def test_bench_removes_all_stores_after_ctrl_c(fault: str) -> None:
-    assert bench("sqlite", remote_url(fault)) == 130
+def test_bench_finishes_a_removal_despite_ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
+    remove = ScratchStore.remove
+
+    def interrupted(store: ScratchStore) -> None:
+        signal.raise_signal(signal.SIGINT)
+        remove(store)
+
+    monkeypatch.setattr(ScratchStore, "remove", interrupted)
+    assert bench(remote_url()) == 130
+    assert list(server_rows()) == [STATE]
+
+
+def test_bench_removes_all_stores_after_ctrl_c() -> None:
+    assert bench("sqlite", remote_url("interrupt")) == 130
     assert list(server_rows()) == [STATE]
     assert not os.listdir()
     with open_storage(remote_url(), peer=PEER, data_dir=".") as store:
