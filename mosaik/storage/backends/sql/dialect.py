@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -114,7 +114,10 @@ class Dialect(Protocol):
         ...
 
     def is_transient(self, error: BaseException) -> bool:
-        """Return whether a driver error means that the server is unreachable, read-only or busy."""
+        """Return whether another attempt may succeed, as after an outage or a conflict.
+
+        That says nothing about whether the statement took effect.
+        """
         ...
 
     def is_full(self, error: BaseException) -> bool:
@@ -143,8 +146,11 @@ def transaction(connection: Connection) -> Generator[None]:
     try:
         yield
     except BaseException:  # also roll back on an interrupt
-        with suppress(Exception):  # if the session is gone, the server has rolled back
+        try:
             execute("ROLLBACK")
+        except Exception:  # noqa: BLE001 - the block's error is the one to report
+            # Ending the session rolls back too. On MariaDB, the next BEGIN would commit instead.
+            connection.invalidate()
         raise
     execute("COMMIT")
 

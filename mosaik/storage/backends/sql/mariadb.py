@@ -59,9 +59,12 @@ _SET_SESSION: Final = f"""
     idle_readonly_transaction_timeout = 0, idle_write_transaction_timeout = 0 */
     /*!80000 , max_execution_time = 0 */"""
 _READ_ONLY: Final = ("transaction_read_only", "tx_read_only")
+#: The settings with which BEGIN waits for the commits of the other primaries, in Galera and in MySQL.
+_CAUSAL_READS: Final = {"wsrep_sync_wait": 1, "group_replication_consistency": "BEFORE"}
 #: What `_configure` reads back. Not every version has every variable.
 _INSPECTED: Final = (
     *_READ_ONLY,
+    *_CAUSAL_READS,
     "log_bin",
     "binlog_format",
     "innodb_snapshot_isolation",
@@ -86,14 +89,22 @@ _NO_SPACE: Final = re.compile(r"\berror 28\b")
 #: Values of innodb_flush_method that skip syncs. The first two are for tests. The last one does not
 #: sync the data files, so the file system may lose data that is no longer in the redo log.
 _UNSYNCED: Final = {"nosync", "littlesync", "o_direct_no_fsync"}
-#: https://mariadb.com/kb/en/mariadb-error-code-reference/
+#: https://mariadb.com/kb/en/mariadb-error-code-reference/ and
+#: https://dev.mysql.com/doc/mysql-errors/8.4/en/server-error-reference.html
 _TRANSIENT: Final = {
-    *(1158, 1159, 1160, 1161, 2003, 2006, 2013),  # no connection
-    *(1047, 1053, 1317, 1927),  # not ready, shutting down, or interrupted
-    *(1290, 1792, 1836),  # read-only
-    *(1037, 1040, 1041, 1135, 1203, 1226),  # out of memory or connections
-    *(1205, 1213, 1969),  # a timeout or a deadlock
-    *(3024, 3032, 4031),  # MySQL: a timeout, offline mode, or an idle session that was ended
+    *(1152, 1154, 1156, 1158, 1159, 1160, 1161, 2002, 2003, 2006, 2013),  # no connection
+    *(1047, 1053, 3032, 3168, 6400),  # not ready, shutting down, or in offline mode
+    *(1317, 1927, 3169, 4031),  # the statement or the session was ended
+    *(1290, 1792, 1836, 1874, 3989),  # read-only
+    *(1037, 1041, 3015, 3950, 4081),  # out of memory
+    *(1040, 1135, 1203, 1226),  # out of connections
+    *(1206, 1637, 3019, 3675, 3985),  # out of locks, transactions or space
+    *(1205, 1969, 3024),  # a timeout
+    *(1020, 1213, 1689, 3058, 3101, 4060),  # a deadlock or a conflict, also between primaries
+    1062,  # another primary was first to add the revision or a store's row
+    *(1412, 1684),  # another session is creating or altering the table
+    *(1180, 1181, 3100),  # the outcome is unknown, as when a cluster loses its majority
+    *(3781, 3782, 3783, 3796, 3797, 3798, 3799),  # a group's member is not online, or lags
 }
 
 
@@ -206,7 +217,8 @@ class MariaDBDialect:
         return new.on_duplicate_key_update(rest)
 
     def conditional_insert(self, count: int, has_witness: bool) -> None:
-        # InnoDB updates a row in place, so counting every write stays cheap.
+        # Several primaries conflict only over a row that changes, so every write must be counted.
+        # InnoDB updates a row in place, which keeps that cheap.
         del count, has_witness
 
     def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
@@ -314,6 +326,7 @@ def _configure(driver: Any, options: MariaDBOptions, url: str) -> str:
                 "enforce_storage_engine = NULL and remove it from the server's configuration",
                 url=url,
             )
+        _catch_up(cursor, found)
         if found["log_bin"] == "OFF" or found.get("binlog_format") != "STATEMENT":
             # At higher levels a DELETE takes gap locks, which can block another store's INSERT.
             return "READ COMMITTED"
@@ -321,6 +334,20 @@ def _configure(driver: Any, options: MariaDBOptions, url: str) -> str:
         if "innodb_snapshot_isolation" in found:
             cursor.execute("SET SESSION innodb_snapshot_isolation = OFF")
         return "REPEATABLE READ"
+
+
+def _catch_up(cursor: Any, variables: Mapping[str, str]) -> None:
+    """Wait until the server has applied what its cluster has committed, if it is part of one.
+
+    A primary that lags would report a new store as missing. Once is enough: from then on, the store's
+    row proves each read current.
+    """
+    for name, value in _CAUSAL_READS.items():
+        if name in variables:
+            cursor.execute(f"SET SESSION {name} = %s", [value])
+            cursor.execute("BEGIN")
+            cursor.execute("COMMIT")
+            cursor.execute(f"SET SESSION {name} = DEFAULT")
 
 
 def _tls_arguments(options: MariaDBOptions) -> dict[str, object]:

@@ -48,14 +48,23 @@ _UNLOGGED_TABLE: Final = """(
 #: The SQLSTATE disk_full. Other errors of its class, such as out_of_memory, do not mean a full
 #: disk.
 _DISK_FULL: Final = "53100"
-#: SQLSTATE prefixes: connection, read-only, rollback, resources, lock timeout, and shutdown or timeout.
-_TRANSIENT: Final = ("08", "25006", "40", "53", "55P03", "57")
+#: Prefixes of SQLSTATE; https://www.postgresql.org/docs/current/errcodes-appendix.html
+_TRANSIENT: Final = (
+    *("08", "57"),  # no connection, shutting down, or cancelled
+    "25006",  # read-only
+    *("53", "58030"),  # out of resources, or an I/O error
+    *("25P03", "25P04", "55P03", "72000"),  # a timeout
+    *("23505", "40", "55006"),  # a deadlock, or a conflict with another session
+)
 #: libpq gives a failed connection attempt no SQLSTATE. These texts mean a wrong configuration.
 _MISCONFIGURED: Final = re.compile(
-    r"password|authentication|pg_hba|does not exist|no such (database|user)|permission denied"
+    r"password|authentication(?! due to timeout)|pg_hba"
+    r"|does not exist|no such (database|user)|permission denied"
     r"|not permitted|certificate|private key|channel binding|service file|definition of service"
     r"|not support SSL|invalid"
 )
+#: The name of a host, role or database in such a text. It may contain any of those words.
+_QUOTED_NAME: Final = re.compile(r"""(["'])\S*?\1""")
 #: Seconds that a second connection waits for a free session of the pool.
 _PROBE_TIMEOUT: Final = 1.0
 _PROBE_ROUNDS: Final = 8
@@ -283,7 +292,8 @@ class PostgresDialect:
 
         if state := getattr(error, "sqlstate", None):
             return str(state).startswith(_TRANSIENT)
-        return isinstance(error, psycopg.OperationalError) and not _MISCONFIGURED.search(str(error))
+        text = _QUOTED_NAME.sub("", str(error))
+        return isinstance(error, psycopg.OperationalError) and not _MISCONFIGURED.search(text)
 
     def is_full(self, error: BaseException) -> bool:
         return getattr(error, "sqlstate", None) == _DISK_FULL

@@ -27,6 +27,7 @@ from sqlalchemy import (
     select,
 )
 from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
+from sqlalchemy.schema import CreateTable
 
 from mosaik.errors import StorageMismatch, StorageUnavailable
 
@@ -146,25 +147,30 @@ def unknown_revision(found: str, url: str) -> StorageMismatch:
 
 
 def _create_tables(connection: Connection, url: str) -> None:
-    """Create the tables, and record their revision last.
+    """Create the missing tables, and record their revision last.
 
-    Not every server can roll back CREATE TABLE. Empty tables without a revision were left by a
-    process that was killed in this function, and are created again.
+    Not every server can roll back CREATE TABLE, and the caller's lock holds on only one primary of a
+    cluster. So tables without a revision were left by a killed process, or another node is creating
+    them now and may use them at any moment. If both nodes record the revision, one fails with a
+    transient error.
     """
-    existing = set(inspect(connection).get_table_names()) & set(metadata.tables)
-    if any(connection.execute(select(metadata.tables[name]).limit(1)).first() for name in existing):
+    names = inspect(connection).get_table_names()
+    existing = [table for table in metadata.sorted_tables if table.name in names]
+    if any(connection.execute(select(table).limit(1)).first() for table in existing):
+        if revision(connection) is not None:  # Another node has just finished.
+            return
         raise StorageUnavailable(
             "the database has mosaik tables without a schema version; restore it, or use "
             "a new database",
             url=url,
         )
     version = version_table(connection)
-    version.create(connection, checkfirst=True)
+    connection.execute(CreateTable(version, if_not_exists=True))
     # A proxy may have sent the reads to a standby that lags. Only a write is sure to see the revision.
     if connection.execute(version.update().values(version_num=version.c.version_num)).rowcount:
         return
-    metadata.drop_all(connection)
-    metadata.create_all(connection)
+    for table in metadata.sorted_tables:
+        connection.execute(CreateTable(table, if_not_exists=True))
     connection.execute(version.insert().values(version_num=REVISIONS[-1]))
 
 
