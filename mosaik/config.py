@@ -51,6 +51,7 @@ _ADDRESSES: Final = {"advertise", "bootstrap"}
 _LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encryption_key_files"}
 #: A group's name is in lower case, so that a variable can spell it.
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
+_URLS: Final = ("url", "move_from")
 _OPTIONS: Final = "storage.options"
 _OPTION_VARIABLE: Final = "MOSAIK_STORAGE__OPTIONS__NAME"
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
@@ -87,12 +88,13 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Masked(msgspec.Struct, frozen=True):
-    """A section whose ``repr`` masks its `url` and `options`."""
+    """A section whose ``repr`` masks its URLs and `options`."""
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
         shown = asdict(self)
-        if shown.get("url"):
-            shown["url"] = mask_url(shown["url"])
+        for name in _URLS:
+            if shown.get(name):
+                shown[name] = mask_url(shown[name])
         if options := shown.get("options"):
             shown["options"] = {name: mask_option(name, value) for name, value in options.items()}
         return [*shown.items()]
@@ -111,6 +113,7 @@ class StorageSection(_Masked, frozen=True, kw_only=True):
     rows: Literal["memory", "file"] = "memory"
     row_memory: Annotated[int, msgspec.Meta(ge=MIN_ROW_MEMORY)] = DEFAULT_ROW_MEMORY
     options: dict[str, str] = {}
+    move_from: str | None = None
 
     def full_url(self) -> str | None:
         """Return `url` with `options`, which replace its own of the same name. It may hold secrets.
@@ -567,7 +570,7 @@ def _from_table(path: Path, section: str, values: dict[str, Any]) -> Iterator[_S
             yield from _from_table(path, _OPTIONS, cast("dict[str, Any]", value))
         else:
             is_path = (section.partition(".")[0], name) in _PATHS
-            if (is_path or name == "url") and _has_control_character(value):
+            if (is_path or name in _URLS) and _has_control_character(value):
                 raise ConfigError(
                     f"{path}: [{section}] {name} has a control character; {_BACKSLASH_REMEDY}"
                 )

@@ -6,7 +6,7 @@ import asyncio
 import os
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from importlib import import_module
@@ -377,6 +377,7 @@ class Network:
                 Or the settings of `[etcd]` are invalid.
             NetworkError: The listen, monitoring or etcd address is unavailable. Or the node was already
                 started or closed.
+            StorageError: The move that `[storage] move_from` asks for has failed.
         """
         if self._running is not None or self._closed:
             raise NetworkError(f"{self!r} was already started; create a new Network")
@@ -391,6 +392,7 @@ class Network:
             identity = await self._when_free(predecessor, lambda: self._load_identity(undo))
             undo.callback(BackgroundPauses().stop)
             monitoring = await self._when_free(predecessor, lambda: self._start_monitoring(undo))
+            await self._when_free(predecessor, lambda: self._move_store(identity.peer))
             etcd = await self._when_free(predecessor, lambda: self._start_etcd(undo))
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
@@ -459,6 +461,21 @@ class Network:
         server = await MonitoringServer.start(self.monitoring_app(), self._monitoring, hosts)
         undo.push_async_callback(server.close)
         return server.address
+
+    async def _move_store(self, peer: PeerId) -> None:
+        if not (source := self.config.storage.move_from):
+            return
+        if (target := self.storage_url) is None or self._directory is None:
+            raise ConfigError(
+                "[storage] move_from needs a data directory, and the new store in [storage] url, even "
+                "if with_log_storage names it too; set both, or remove move_from"
+            )
+        await run_in_thread(import_module, "mosaik.admin.move")
+        from mosaik.admin.move import StoreMove
+
+        move = StoreMove(source, target, self._directory, peer, self._encryption_keys)
+        with self._monitoring_app.moving_store() if self._monitoring_app else nullcontext():
+            await move.run_in_thread()
 
     async def _start_etcd(self, undo: AsyncExitStack) -> EtcdServer | None:
         if self._etcd is None:

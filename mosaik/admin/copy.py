@@ -10,14 +10,14 @@ which tells them from a replica that its group has quarantined, and lets the nex
 
 A copy keeps the log's store id, so it is the *same replica* in a new location. The source and the
 copy must never both be used: each would lack the votes and acknowledgements that the other has
-given.
+given. The data directory enforces that; see `mosaik.storage.data_dir.store_check`.
 
 The copy refers to the same snapshot as the source. If it gets a snapshot store of its own, the file
 is copied before any log is written.
 """
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -40,6 +40,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.storage.backup.format import LogHeader, read_header, verify_run
 from mosaik.storage.contract import Capability, LogIdentity
+from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.framework.log import GroupLog
 from mosaik.storage.framework.pool import Store
 from mosaik.storage.offline import open_offline, require_file_owner
@@ -214,6 +215,38 @@ def _difference(identity: LogIdentity, detail: str, store: Store) -> StorageErro
     )
 
 
+def read_headers(source: Store) -> list[LogHeader]:
+    """Return the headers of all logs of a store. Refuse one that is empty or incomplete."""
+    url = source.describe().url
+    headers = [read_header(identity, source.log(identity)) for identity in source.logs()]
+    if not headers:
+        raise ConfigError(f"{url} holds no logs, so there is nothing to copy")
+    require_finished(headers, url)
+    return headers
+
+
+def copy_logs(
+    source: Store, target: Store, headers: Sequence[LogHeader], progress: ProgressTracker
+) -> None:
+    """Copy logs into a prepared target, and leave them quarantined."""
+    with progress("copying", sum(header.count for header in headers)) as advance:
+        # Quarantine all logs first: a node that finds no log for a group creates an empty one.
+        for header in headers:
+            begin_log(target, header)
+        for header in headers:
+            copy_log(source, target, header.identity, advance)
+
+
+def verify_and_activate(
+    source: Store, target: Store, headers: Sequence[LogHeader], progress: ProgressTracker
+) -> None:
+    """Finish `copy_logs`. Reopen the target first, to compare what a node will actually find."""
+    with progress("comparing", sum(header.count for header in headers)) as advance:
+        for header in headers:
+            require_equal(source, target, header.identity, advance)
+        activate_logs(target, headers)
+
+
 class CopyResult(NamedTuple):
     """The URLs of a copy's source and target, without passwords, and the logs that were copied.
 
@@ -254,11 +287,8 @@ def copy_store(
                 "directory; pass --data-dir"
             )
         # Read all headers first, to fail before the target is created.
-        headers = [read_header(identity, old.log(identity)) for identity in old.logs()]
-        if not headers:
-            raise ConfigError(f"{source_url} holds no logs, so there is nothing to copy")
-        require_finished(headers, source_url)
-        total, peer = sum(header.count for header in headers), headers[0].identity.peer
+        headers = read_headers(old)
+        peer = headers[0].identity.peer
         files = SnapshotFiles(source, data_dir, snapshots, old.shared.keys)
         new_files = SnapshotFiles(target, data_dir, target_snapshots or snapshots)
         if not new_files.is_located and target_snapshots is None:
@@ -277,22 +307,18 @@ def copy_store(
             prepare_target(new, [header.identity for header in headers])
             for identity, ref in refs:
                 _copy_snapshot(files, new_files, identity, ref)
-            with warn_if_incomplete(target_url), progress("copying", total) as advance:
-                # Quarantine all logs first: a node that finds no log for a group creates an empty one.
-                for header in headers:
-                    begin_log(new, header)
-                for header in headers:
-                    copy_log(old, new, header.identity, advance)
+            with warn_if_incomplete(target_url):
+                copy_logs(old, new, headers, progress)
 
-        # Reopen the target, to compare what a node will actually find.
+        if files.data_dir is not None:
+            # A copy is the way off a full or failing disk. A start on it sets the mark too.
+            with suppress(StorageError):
+                Manifest(files.data_dir).mark_copied(old.logs())
         with (
             warn_if_incomplete(target_url),
             closing(open_storage(target, peer=peer, data_dir=data_dir)) as new,
-            progress("comparing", total) as advance,
         ):
-            for header in headers:
-                require_equal(old, new, header.identity, advance)
-            activate_logs(new, headers)
+            verify_and_activate(old, new, headers, progress)
         if refs and files.keys[:1] != keys:
             warn(f"the source's own snapshots stay in {files.url}; delete them with the source")
     return CopyResult(source_url, target_url, headers, new_files.url if refs else "")

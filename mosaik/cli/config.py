@@ -27,7 +27,8 @@ def find_config(path: str | None) -> str | None:
 def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
     """Load the configuration from a file, the environment and command-line arguments."""
     config = Config.load(find_config(path), arguments=arguments)
-    allow_local_stores([(config.storage.url and config.storage.full_url()) or ""])
+    storage = config.storage
+    allow_local_stores([(storage.url and storage.full_url()) or "", storage.move_from or ""])
     return config
 
 

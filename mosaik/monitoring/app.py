@@ -10,8 +10,9 @@ import asyncio
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from concurrent.futures import Future
+from contextlib import contextmanager
 from functools import cached_property, lru_cache, partial
 from importlib.resources import files
 from pathlib import PurePath
@@ -121,6 +122,7 @@ class MonitoringApp:
 
     def __init__(self) -> None:
         self._reports: _Reports | None = None
+        self._is_moving_store = False
         self._app = Starlette(
             routes=[
                 Route("/", _serve_file),
@@ -137,6 +139,15 @@ class MonitoringApp:
         """Start to report on a node. `Network` calls this."""
         self._reports = _Reports(monitor)
 
+    @contextmanager
+    def moving_store(self) -> Generator[None]:
+        """Pass ``/healthz`` in the block, since a restart would repeat the move. `Network` calls this."""
+        self._is_moving_store = True
+        try:
+            yield
+        finally:
+            self._is_moving_store = False
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self._app(scope, receive, send)
 
@@ -144,6 +155,10 @@ class MonitoringApp:
         self, handler: Callable[[Request, _Reports], Awaitable[Response]]
     ) -> Callable[[Request], Awaitable[Response]]:
         async def serve(request: Request) -> Response:
+            if self._is_moving_store:
+                return _text(
+                    "the node is moving its logs", 200 if handler is _serve_health else 503
+                )
             if self._reports is None or self._reports.monitor.is_closed:
                 return _text("the node is not running", 503)
             return await handler(request, self._reports)

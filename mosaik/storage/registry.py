@@ -170,10 +170,15 @@ def open_existing(
         StorageLocked: A process has the store open.
         MosaikError: Otherwise as for `open_storage`.
     """
-    plugin, url, options = _resolve_backend(where)
-    owner = plugin.owner(url, options, data_dir=_absolute(data_dir))
+    owner = owner_of_storage(where, data_dir=_absolute(data_dir))
     with using_keys(keys_in_use().keys, as_found=True):
         return open_storage(where, peer=owner, data_dir=data_dir)
+
+
+def owner_of_storage(where: str | StorageURL, *, data_dir: Path | None) -> bytes:
+    """Return the id of the node that a closed store belongs to; see `Plugin.owner`. Blocks."""
+    plugin, url, options = _resolve_backend(where)
+    return plugin.owner(url, options, data_dir=_absolute(data_dir))
 
 
 def deleting_storage(where: str, *, data_dir: Path | None) -> AbstractContextManager[Deletion]:

@@ -25,13 +25,13 @@ from mosaik.schema.calls.pack import Pack
 from mosaik.schema.contents import SpecContents
 from mosaik.services.operations.recorded_schema import RecordedSchema
 from mosaik.services.operations.timers import TimerReport
-from mosaik.storage.data_dir.manifest import ManifestEntry
+from mosaik.storage.data_dir.manifest import ManifestEntry, MoveRecord
 from tests.golden.messages import library_modules, show
 
 __all__ = ["list_fields"]
 
 _IN_THE_LOG: Final = (SpecContents, Sweep, Pack, TupleBox, DequeBox)
-_IN_FILES: Final = (ManifestEntry, RecoveryPlan, SchemaFile)
+_IN_FILES: Final = (ManifestEntry, MoveRecord, RecoveryPlan, SchemaFile)
 _BETWEEN_NODES: Final = (RecordedSchema, ResourceReport, TimerReport)
 #: A reload may start a member and workers of a later release than their supervisor's.
 _ON_ONE_HOST: Final = (Launch, Notice, Request, Result, _ParentNode)

@@ -73,7 +73,8 @@ def copy(
     With an encryption key, the copy is encrypted whether or not SOURCE is.
 
     The copy is the same replica as the source. Run only one of the two, and remove the other with
-    `mosaik storage delete`. If the command is interrupted, repeat it.
+    `mosaik storage delete`. If the command is interrupted, repeat it. With `[storage] move_from`, a node
+    does both at its next start.
     """
     result = copy_store(
         source,

@@ -26,7 +26,7 @@ from mosaik.errors import (
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
-from mosaik.primitives.membership import configuration_codec
+from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.repair_fetch import EntriesCallback
 from mosaik.replica.log.storage_choice import StorageChoice, require_durable_identity
@@ -148,7 +148,7 @@ class OpenedLog:
         store_check: StoreCheck | None = None,
     ) -> None:
         self._store_check = store_check
-        self._term_recorded = store_check is None
+        self._has_advanced = store_check is None
         self._recording: asyncio.Task[None] | None = None
         self._writer = writer
         self.storage = log
@@ -176,14 +176,34 @@ class OpenedLog:
         await self._writer.call(self.store.check)
 
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
+        if self._store_check is not None and self._store_check.is_copied:
+            self._write_and_record(self._store_check, batch, done)
+            return
         self._writer.write(self.storage, batch, done)
-        if not self._term_recorded and (hard := batch.hard_state) is not None:
-            # Record the first new term. From then on, any earlier copy of the store is detectably stale.
-            self._term_recorded = hard.term != self.recovered.hard_state.term
-            if self._term_recorded:
-                self._recording = asyncio.create_task(self._record_term(), name="mosaik manifest")
+        if not self._has_advanced:
+            # Record the first progress. From then on, any earlier copy of the store is detectably stale.
+            term, hard, entries = self.recovered.hard_state.term, batch.hard_state, batch.entries
+            if (hard is not None and hard.term != term) or (entries and entries[-1].term == term):
+                self._has_advanced = True
+                self._recording = asyncio.create_task(self._refresh(), name="mosaik manifest")
 
-    async def _record_term(self) -> None:
+    def _write_and_record(
+        self, check: StoreCheck, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]
+    ) -> None:
+        """Write, and call ``done`` only after `StoreCheck.record_write`."""
+        outcomes: list[StorageError | None] = []
+
+        def on_recorded(failure: Exception | None) -> None:
+            [error] = outcomes
+            if error is None and failure is not None:
+                # Not `StorageFull`, which would mean that the batch was not written.
+                error = StoragePoisoned(f"a write to a copied log was not recorded: {failure}")
+            done(error)
+
+        self._writer.write(self.storage, batch, outcomes.append)
+        self._writer.run(partial(check.record_write, self.storage), on_recorded)
+
+    async def _refresh(self) -> None:
         assert self._store_check is not None
         async with _turn_on(self._writer):
             with suppress(StorageError):  # The entry is only a lower bound.
@@ -396,6 +416,8 @@ async def open_log(
         if remedy:
             _logger.warning("%s: the store is untrusted since a write failed. %s", config, remedy)
         recovered = replace(recover(log, node.peer), sync_failure=remedy)
+        if check is not None and check.is_copied:
+            recovered = _abstaining(recovered)
         writer.store.shared.guard_files()
         return OpenedLog(writer, log, identity, recovered, check)
 
@@ -425,6 +447,15 @@ async def open_log(
     except BaseException:  # Close the store on cancellation too.
         await writer.close()
         raise
+
+
+def _abstaining(recovered: RecoveredState) -> RecoveredState:
+    """Spend an unused vote of the current term on the replica itself. A copy may give it, or have done so."""
+    hard = recovered.hard_state
+    if hard.voted_for is not None or not hard.term:
+        return recovered
+    own = Replica(recovered.peer, hard.store, hard.incarnation)
+    return replace(recovered, hard_state=replace(hard, voted_for=own))
 
 
 def _require_continuation(previous: GroupLog[Any], log: GroupLog[Any]) -> None:

@@ -3,10 +3,13 @@
 It is the directory ``manifest`` with one small JSON file per log. A file is named after the group key's
 lineage and the state machine, not after the group id, which changes with the group's parameters. Files
 are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores with them. Every method blocks.
+
+0.13 refuses an entry with a new field, so two things have files of their own, which it ignores: the mark
+of a log that was copied, which is an empty file beside its entry, and the record of an unfinished move.
 """
 
 import errno
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from contextlib import contextmanager, suppress
 from hashlib import blake2s
 from pathlib import Path
@@ -58,6 +61,21 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     reset: bool
 
 
+class MoveRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """An unfinished move between two locations; `mosaik.admin.move` explains the phases.
+
+    Attributes:
+        source_digest: Covers the source's own id, and its logs as they were copied.
+        target_id: The id of the store that the move found empty, in hex.
+    """
+
+    phase: Literal["copying", "switched", "deleting"]
+    source: str
+    source_digest: _Id
+    target: str
+    target_id: str
+
+
 class _Listing:
     """The file names of one manifest, shared by its open logs so that each does not list the others.
 
@@ -84,6 +102,7 @@ class Manifest:
     def __init__(self, data_dir: Path) -> None:
         self.data_dir: Final = data_dir
         self._directory: Final = data_dir / _DIRECTORY
+        self.move_path: Final = self._directory / "move"
         self._listing: Final = _listings.setdefault(self._directory, _Listing())
         self._prefix: Final = StorageURL.from_path("", data_dir.absolute()).text() + "/"
 
@@ -107,13 +126,15 @@ class Manifest:
 
     def put(self, entry: ManifestEntry) -> None:
         """Write an entry durably, replacing the one with the same key and state machine."""
-        path = self._path(entry.key, entry.machine)
+        entry = msgspec.structs.replace(entry, url=self._stored(entry.url))
+        self._write(self._path(entry.key, entry.machine), entry)
+
+    def _write(self, path: Path, content: ManifestEntry | MoveRecord) -> None:
         draft = path.with_suffix(".tmp")
-        entry = msgspec.structs.replace(entry, url=entry.url.replace(self._prefix, _DATA_DIR, 1))
         with _translate_errors(path, "written"), self._adding(path.name):
             make_directory(self._directory)
             with write_synced(draft) as file:
-                file.write(msgspec.json.encode(entry) + b"\n")
+                file.write(msgspec.json.encode(content) + b"\n")
                 file.flush()
                 # The node's user must still be able to use a file that root wrote.
                 if is_root():
@@ -133,10 +154,7 @@ class Manifest:
 
     def remove(self, entry: ManifestEntry) -> None:
         """Delete an entry that another one has superseded."""
-        path = self._path(entry.key, entry.machine)
-        with _translate_errors(path, "removed"):
-            path.unlink(missing_ok=True)
-            sync_directory(self._directory)
+        self._remove(self._path(entry.key, entry.machine))
 
     def mark_reset(self, entry: ManifestEntry) -> None:
         """Allow the entry's group to start with an empty log, once."""
@@ -151,6 +169,64 @@ class Manifest:
         self.put(msgspec.structs.replace(entry, group=new.group.hex(), key=key, machine=machine))
         if (key, machine) != (entry.key, entry.machine):
             self.remove(entry)
+
+    def mark_copied(self, logs: Iterable[LogIdentity]) -> None:
+        """Record durably that another store may hold these logs at their present progress."""
+        marks = [self._mark(each) for each in logs if self.get(each) is not None]
+        with _translate_errors(self._directory, "written"):
+            for mark in marks:
+                with self._adding(mark.name), suppress(FileExistsError):
+                    mark.touch(0o600, exist_ok=False)
+            if marks:
+                sync_directory(self._directory)
+
+    def is_copied(self, identity: LogIdentity) -> bool:
+        """Return True from `mark_copied` until `unmark_copied`."""
+        with _translate_errors(self._directory, "read"):
+            return self._mark(identity).exists()
+
+    def unmark_copied(self, identity: LogIdentity) -> None:
+        """Remove the mark once the entry is ahead of every copy. A mark that stays does no harm."""
+        with suppress(OSError):
+            self._mark(identity).unlink()
+
+    def move(self) -> MoveRecord | None:
+        """Return the record of the unfinished move, if there is one."""
+        if (content := _content_of(self.move_path)) is None:
+            return None
+        try:
+            record = msgspec.json.decode(content, type=MoveRecord)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise UnexpectedStore(
+                f"{self.move_path} records an unfinished move, but it is corrupt or was written by a "
+                f"newer mosaik ({error}). Delete the file; both stores then stay",
+                found="a corrupt record of a move",
+            ) from error
+        source, target = self._loaded(record.source), self._loaded(record.target)
+        return msgspec.structs.replace(record, source=source, target=target)
+
+    def put_move(self, record: MoveRecord) -> None:
+        """Write the record of a move durably."""
+        source, target = self._stored(record.source), self._stored(record.target)
+        self._write(self.move_path, msgspec.structs.replace(record, source=source, target=target))
+
+    def remove_move(self) -> None:
+        """Delete the record of a move durably."""
+        self._remove(self.move_path)
+
+    def _remove(self, path: Path) -> None:
+        with _translate_errors(path, "removed"):
+            path.unlink(missing_ok=True)
+            sync_directory(self._directory)
+
+    def _stored(self, location: str) -> str:
+        return location.replace(self._prefix, _DATA_DIR, 1)
+
+    def _loaded(self, stored: str) -> str:
+        return stored.replace(_DATA_DIR, self._prefix, 1)
+
+    def _mark(self, identity: LogIdentity) -> Path:
+        return self._path(identity.key.hex(), identity.machine).with_suffix(".copied")
 
     def _path(self, key: str, machine: str) -> Path:
         digest = blake2s(machine.encode(), digest_size=8).hexdigest()
@@ -187,12 +263,8 @@ class Manifest:
         return status.st_ino, status.st_mtime_ns
 
     def _read(self, path: Path) -> ManifestEntry | None:
-        with _translate_errors(path, "read"):
-            try:
-                with when_unused(lambda: path.open("rb")) as file:
-                    content = file.read(_MAX_SIZE)
-            except FileNotFoundError:
-                return None
+        if (content := _content_of(path)) is None:
+            return None
         try:
             entry = msgspec.json.decode(content, type=ManifestEntry)
         except (ValueError, msgspec.DecodeError) as error:
@@ -204,7 +276,16 @@ class Manifest:
             ) from error
         if entry.format < FORMAT:
             raise old_data_error(f"the data directory {self.data_dir}")
-        return msgspec.structs.replace(entry, url=entry.url.replace(_DATA_DIR, self._prefix, 1))
+        return msgspec.structs.replace(entry, url=self._loaded(entry.url))
+
+
+def _content_of(path: Path) -> bytes | None:
+    with _translate_errors(path, "read"):
+        try:
+            with when_unused(lambda: path.open("rb")) as file:
+                return file.read(_MAX_SIZE)
+        except FileNotFoundError:
+            return None
 
 
 @contextmanager

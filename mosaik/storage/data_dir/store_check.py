@@ -18,8 +18,19 @@ changing the store and changing the manifest. An *empty* successor is accepted o
 anywhere else it is the source of an earlier copy that was reset afterwards.
 
 A copy has the store id of its source, so the entry also holds a lower bound of the log's progress. It is
-raised when the log is opened, when its term first changes, and when it is closed. Commits do not update it,
+raised when the log is opened, when it first advances, and when it is closed. Commits do not update it,
 so it misses a copy taken since then; peers detect such a rollback (`mosaik.consensus.faults.rollback`).
+
+That is not enough while a copy is known to be level with the log: a crash could leave the entry at a progress
+that the copy has too. So a log is marked as *copied* by the tool that copies it, and before it is accepted in
+another location than last time. While the mark exists:
+
+- A write counts only once its progress is in the entry (`record_write`). The first one that advances the log
+  thus makes every copy an older one, also for 0.13, and removes the mark. Until then either store may serve.
+- The node gives no new vote in its current term, because the progress does not show a vote. Afterwards it is
+  in a later term, or has an entry of that term's leader, which no rival has.
+
+Entries of earlier terms do not advance the progress either, but no leader commits by counting those.
 
 Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
 """
@@ -32,7 +43,10 @@ from shlex import quote
 from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
+from msgspec.structs import replace
+
 from mosaik._system.forks import ForkSafeLock
+from mosaik._util.urls import MASK
 from mosaik.encoding.digest import short
 from mosaik.errors import (
     ConfigError,
@@ -45,7 +59,7 @@ from mosaik.errors import (
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
-from mosaik.storage.data_dir.manifest import FORMAT, Manifest, ManifestEntry
+from mosaik.storage.data_dir.manifest import FORMAT, Manifest, ManifestEntry, MoveRecord
 from mosaik.storage.data_dir.unrestored import Unrestored
 from mosaik.storage.engine import Probe
 from mosaik.storage.framework.format.watermark import Watermark
@@ -90,13 +104,15 @@ def open_unrecorded(where: str | StorageURL | AnyStorage, *, peer: bytes) -> Sto
 class StoreCheck:
     """The check of one log against the manifest. It also keeps the log's entry current while it is open."""
 
-    def __init__(self, data_dir: Path, identity: LogIdentity) -> None:
+    def __init__(self, data_dir: Path, identity: LogIdentity, location: str = "") -> None:
         self._manifest: Final = Manifest(data_dir)
         self._unrestored: Final = Unrestored(data_dir)
         self._identity: Final = identity
         self._probe: Probe | None = None
-        self._location = ""
+        self._location = location
         self._recorded: ManifestEntry | None = None
+        #: True while the accepted log has the mark. Any thread may read it.
+        self.is_copied = False
 
     @property
     def _url(self) -> str:
@@ -111,6 +127,7 @@ class StoreCheck:
         with _lock_of(data_dir, _host(where)):
             self._probe = probe = probe_storage(where, peer=peer, data_dir=data_dir)
             self._location = probe.url if probe else location_of(cast("str | StorageURL", where))
+            self._refuse_source_of_move()
             if probe is not None and probe.missing:
                 self._permit_creation(probe)
             with self._naming_the_expected_store():
@@ -120,6 +137,7 @@ class StoreCheck:
         """Refuse a store that lacks the log, unless the log is new or was reset."""
         if self._probe is None:
             self._location = store.shared.location
+            self._refuse_source_of_move()
         entry, durable = self._entry(), _is_durable(store)
         if self._unrestored.groups() and not store.shared.has_log(self._identity.group):
             self._unrestored.refuse(self._identity.group)
@@ -156,9 +174,15 @@ class StoreCheck:
         expected, found = self._manifest.get(self._identity), self._entry_for(log)
         live = expected if expected is not None and not expected.reset else None
         key = self._manifest.data_dir, self._identity.group
+        if live is not None and not same_location(live.url, self._location):
+            self._manifest.mark_copied([self._identity])
+        self.is_copied = live is not None and self._manifest.is_copied(self._identity)
         if live is not None and live.store == found.store and key not in _unrecorded:
             self._recorded = live
-            self.refresh(log)
+            if self.is_copied:
+                self.record(log)
+            else:
+                self.refresh(log)
             return
         if not _is_durable(log.store):
             return
@@ -180,6 +204,23 @@ class StoreCheck:
                     self._url,
                     shown_location(other.url),
                 )
+
+    def record(self, log: GroupLog[Any]) -> None:
+        """Record an expected log's location and progress durably, or raise."""
+        entry = self._entry_for(log)
+        old = self._recorded or self._manifest.get(self._identity)
+        if old is not None and old.store == entry.store:  # A suspect tail lowers no bound.
+            entry = replace(entry, progress=max(old.progress, entry.progress))
+        self._manifest.put(entry)
+        self._recorded = entry
+
+    def record_write(self, log: GroupLog[Any]) -> None:
+        """Make the copies of a log stale if a write has advanced it. If this raises, it must not count."""
+        old = self._recorded
+        if self.is_copied and old is not None and self._entry_for(log).progress > old.progress:
+            self.record(log)
+            self._manifest.unmark_copied(self._identity)
+            self.is_copied = False
 
     def refresh(self, log: GroupLog[Any]) -> None:
         """Record the log's progress. A failure is only logged, because the old entry stays true."""
@@ -248,6 +289,11 @@ class StoreCheck:
             progress=(hard.incarnation, hard.term, index),
             reset=False,
         )
+
+    def _refuse_source_of_move(self) -> None:
+        move = self._manifest.move()
+        if move and move.phase != "copying" and same_location(move.source, self._location):
+            raise moved_away_error(self._manifest, move)
 
     def _permit_creation(self, probe: Probe) -> None:
         """Raise unless the missing store may be created."""
@@ -319,7 +365,15 @@ class StoreCheck:
             keep = "Put that store back, or mount its volume"
         elif copy and not (occupied or foreign) and _is_openable(entry.url, self._url):
             command = f"mosaik log copy {quote(expected)} {quote(self._url)} {option}"
-            keep = f"Configure the expected store again, or move the log with `{command}`"
+            keep = (
+                f"Configure the expected store again, or {_move_remedy(entry.url)}. If the code calls "
+                f"with_log_storage, change that call, or run `{command}`"
+            )
+        elif occupied and _is_openable(entry.url, self._url):
+            keep = (
+                "Configure the expected store again. Or, if that is another store and intact, run "
+                f"`mosaik storage delete {quote(self._url)} {option}`, and {_move_remedy(entry.url)}"
+            )
         else:
             keep = (
                 "Configure the expected store again; `mosaik log copy` can move it to a new store"
@@ -338,6 +392,26 @@ class StoreCheck:
             found=found,
             part="peer" if foreign else "store",
         )
+
+
+def moved_away_error(manifest: Manifest, move: MoveRecord) -> UnexpectedStore:
+    """Return the error for the use of a store whose move is committed, but not finished."""
+    source, target = shown_location(move.source), shown_location(move.target)
+    found = f"the logs of {source} were moved to {target}"
+    return UnexpectedStore(
+        f"{found}. Start with the settings of that move again. To go back, set url to the old store, "
+        f"and {_move_remedy(move.target)}. If the new store is lost, delete {manifest.move_path}; the "
+        "old one is then accepted unless it is stale",
+        expected=target,
+        found=found,
+    )
+
+
+def _move_remedy(source: str) -> str:
+    shown = shown_location(source)
+    is_complete = not (_host(source) or MASK in shown)
+    hint = "" if is_complete else ", with that store's credentials and options"
+    return f'move the log by adding `move_from = "{shown}"` to [storage]{hint}'
 
 
 def _dangling(probe: Probe) -> UnexpectedStore:

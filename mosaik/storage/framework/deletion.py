@@ -4,7 +4,7 @@ import shutil
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED
 from mosaik._system.syncs import sync_directory
@@ -13,13 +13,19 @@ from mosaik.storage.engine import Change, Engine, HasEpoch
 from mosaik.storage.framework.open import StoreFiles, StoreLock, translate_open_errors
 from mosaik.storage.framework.rollback import set_watermark_aside
 
+NO_STORE: Final = "there is no store"
+
 
 class Deletion(NamedTuple):
-    """A store that is locked, and that ``run`` deletes. ``files`` is empty if it is only emptied."""
+    """A store that is locked, and that ``run`` deletes. ``files`` is empty if it is only emptied.
+
+    ``has_begun`` is True if the store lacks what a deletion removes first.
+    """
 
     url: str
     run: Callable[[], None]
     files: Sequence[Path] = ()
+    has_begun: bool = False
 
 
 @contextmanager
@@ -31,7 +37,7 @@ def deleting_files(files: StoreFiles) -> Generator[Deletion]:
     """
     sidecars = files.sidecars
     if not sidecars.exists:
-        raise StorageUnavailable("there is no store", url=files.url)
+        raise StorageUnavailable(NO_STORE, url=files.url)
     lock = StoreLock(sidecars.lock)
 
     def run() -> None:
@@ -51,7 +57,7 @@ def deleting_files(files: StoreFiles) -> Generator[Deletion]:
     try:
         own = [sidecars.watermark, sidecars.watermark.with_suffix(".sync-failure")]
         doomed = [path for path in dict.fromkeys([*own, *files.contents()]) if path.exists()]
-        yield Deletion(files.url, run, [*doomed, sidecars.lock])
+        yield Deletion(files.url, run, [*doomed, sidecars.lock], sidecars.watermark not in doomed)
     finally:
         lock.release()
 
@@ -60,7 +66,7 @@ def deletion_of_logs(engine: Engine, url: str, watermark: Path | None) -> Deleti
     """Prepare to empty, in one transaction, a store whose tables or files others may share."""
     logs = engine.logs()
     if not logs and not (watermark and watermark.exists()):
-        raise StorageUnavailable("there is no store", url=url)
+        raise StorageUnavailable(NO_STORE, url=url)
 
     def run() -> None:
         with translate_open_errors(url):
@@ -69,5 +75,6 @@ def deletion_of_logs(engine: Engine, url: str, watermark: Path | None) -> Deleti
                 set_watermark_aside(watermark)
             elif watermark is not None:
                 watermark.unlink(missing_ok=True)
+                sync_directory(watermark.parent)  # It would refuse the next store in this place.
 
-    return Deletion(url, run)
+    return Deletion(url, run, has_begun=not logs)

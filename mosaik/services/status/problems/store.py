@@ -17,7 +17,7 @@ TEXTS: Final = {
         "critical",
         "The disk is full, so this node accepts no writes.",
         "Free some space or enlarge the volume. Once a snapshot fits, the node continues by itself, and "
-        "shrinks its store. Or move the log to another volume with `mosaik log copy`.",
+        "shrinks its store. Or move the log to another volume with [storage] move_from.",
     ),
     "store_unavailable": (
         "critical",
@@ -76,7 +76,7 @@ TEXTS: Final = {
         "warning",
         "A write to this node's store failed, and the store may not survive a failed sync. Commands "
         "are committed only when a voter with a trusted store has them too.",
-        "Move the log to a new store with `mosaik log copy`. The node's log has the details.",
+        "Move the log to a new store with [storage] move_from. The node's log has the details.",
     ),
     "unserved_logs": (
         "warning",

@@ -1,0 +1,393 @@
+"""``[storage] move_from``: move a node's logs to another store before its groups start.
+
+Theory of operation
+-------------------
+A move is `mosaik log copy` and `mosaik storage delete`, under the lock of the data directory. It takes
+all logs of the source, whether or not their groups will be joined. It never touches a snapshot.
+
+The manifest decides whether there is anything to move: it must expect a log in the source, and none in the
+target. So a new node does nothing, and after a finished move the source is not contacted. The move's own
+state is one file, the `MoveRecord`. Each phase is durable before the work in its row begins:
+
+=========  ===========  ==============================================================================
+Phase      Valid store  Work
+=========  ===========  ==============================================================================
+no record  source       Check that the source is this node's and current, and that the target is empty.
+copying    source       Copy, compare and activate the logs. After a crash, drop them and begin again.
+switched   target       Point the manifest to the target. Check that the source is as it was copied.
+deleting   target       Delete the source, and then the record.
+=========  ===========  ==============================================================================
+
+Writing *switched* commits the move for all groups at once. Until then the old configuration still works.
+From then on `StoreCheck` refuses the source, and a move in the opposite direction finishes this one first.
+
+Between two attempts, anything may have happened: an operator's tools, a release that ignores the record,
+or a URL that now leads elsewhere. So the record alone never justifies a deletion:
+
+- Logs in the *target* are dropped only if it has the id of the store that this move found empty, and
+  the source has just been found current. A node that had used the target would have told the manifest.
+- The *source* is deleted only if the target has just been opened and found current, and the source still
+  has the recorded id and logs. The exception is what an interrupted deletion has left.
+
+A target that is the source under another name is not empty, so nothing is recorded or deleted.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from hashlib import blake2s
+from pathlib import Path
+from shlex import quote
+from threading import Event
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik._util.loops import run_in_thread, run_to_completion
+from mosaik.admin.copy import copy_logs, prepare_target, read_headers, verify_and_activate
+from mosaik.admin.node_store import node_store_url
+from mosaik.admin.progress import ProgressCallback, warn
+from mosaik.encoding.digest import short
+from mosaik.errors import (
+    ConfigError,
+    MosaikError,
+    StorageClosed,
+    StorageFull,
+    StorageMismatch,
+    StorageUnavailable,
+    UnexpectedStore,
+)
+from mosaik.primitives.encryption import Keys, using_keys
+from mosaik.storage.backup.format import intact_header
+from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, MoveRecord
+from mosaik.storage.data_dir.store_check import StoreCheck, moved_away_error
+from mosaik.storage.framework.deletion import NO_STORE
+from mosaik.storage.framework.pool import Store
+from mosaik.storage.location import same_location, shown_location
+from mosaik.storage.registry import (
+    deleting_storage,
+    examine_storage,
+    locate_storage,
+    open_storage,
+    owner_of_storage,
+    probe_storage,
+)
+from mosaik.storage.url import StorageURL
+
+_logger = logging.getLogger("mosaik.admin")
+
+#: Seconds between two log lines about the progress.
+_REPORT_INTERVAL: Final = 5.0
+
+
+class StoreMove:
+    """The move between two full URLs, for the node ``peer``, which has locked ``data_dir``."""
+
+    def __init__(self, source: str, target: str, data_dir: Path, peer: bytes, keys: Keys) -> None:
+        self._source: Final = source
+        self._target: Final = target
+        self._data_dir: Final = data_dir
+        self._peer: Final = bytes(peer)
+        self._keys: Final = keys
+        self._manifest: Final = Manifest(data_dir)
+        self._is_cancelled: Final = Event()
+
+    async def run_in_thread(self) -> None:
+        """Call `run` off the loop. A cancellation stops the copy, and waits until the stores are closed."""
+        work = asyncio.ensure_future(run_in_thread(self.run))
+        try:
+            await asyncio.wait([work])
+        except asyncio.CancelledError:
+            self._is_cancelled.set()
+            with suppress(MosaikError):
+                await run_to_completion(work)
+            raise
+        work.result()
+
+    def run(self) -> None:
+        """Begin, repeat or finish the move, if there is anything to move. Blocks."""
+        with using_keys(self._keys):
+            record = self._manifest.move()
+            if record is not None and record.phase != "copying":
+                self._resume(record)
+            if self._is_due():
+                self._finish(self._copy(), self._source, self._target)
+
+    def _resume(self, record: MoveRecord) -> None:
+        """Finish a committed move. The configuration has the credentials, which the record lacks."""
+        for source, target in (self._source, self._target), (self._target, self._source):
+            if self._is_at(source, record.source) and self._is_at(target, record.target):
+                self._finish(record, source, target)
+                return
+        if self._entries_at(record.source):
+            raise moved_away_error(self._manifest, record)
+        self._keep_source(record, "the configuration no longer names that move")
+
+    def _is_due(self) -> bool:
+        in_target = self._entries_at(self._locate(self._target))
+        # This comes first, because even the source's plugin may be gone by now.
+        if all(each.reset or each in in_target for each in self._manifest.entries()):
+            return False
+        if not self._entries_at(self._locate(self._source)):
+            return False
+        if in_target or self._is_target_occupied():
+            warn(
+                f"move_from moves and deletes nothing, because {self._show(self._target)} already "
+                "holds logs"
+            )
+            return False
+        return True
+
+    def _is_target_occupied(self) -> bool:
+        try:
+            target = self._open(self._target)
+        except StorageUnavailable:  # Usually there is none yet. `_claim` has the last word.
+            return False
+        with target:
+            states = (target.shared.catalog.get(each.group).hard_state for each in target.logs())
+            return not (self._is_claimed(target) or all(it.is_unfinished_copy for it in states))
+
+    def _copy(self) -> MoveRecord:
+        """Copy all logs, and commit the move."""
+        # The source is opened first, so that no target is created with a wrong encryption key.
+        with self._naming_the_way_back(), self._open(self._source) as source:
+            location = self._locate(self._source)
+            self._require_current(source, location)
+            source.shared.fence()
+            headers = read_headers(source)
+            self._require_place()
+            with self._create_target() as target:
+                record = self._claim(source, target)
+                _logger.info("moving the logs from %s to %s", source.shared.url, target.shared.url)
+                copy_logs(source, target, headers, self._progress)
+            self._manifest.mark_copied(source.logs())
+            with self._create_target() as target:
+                verify_and_activate(source, target, headers, self._progress)
+        record = replace(record, phase="switched")
+        self._manifest.put_move(record)
+        return record
+
+    def _require_current(self, source: Store, location: str) -> None:
+        """Refuse a source unless it has each log that is expected there, and none that is elsewhere."""
+        self._require_logs(source, location)
+        for identity in source.logs():
+            entry = self._manifest.get(identity)
+            if entry is not None and not entry.reset and not same_location(entry.url, location):
+                raise UnexpectedStore(
+                    f"its log of group {entry.group[:10]} may be stale, because that group last ran "
+                    f"on {shown_location(entry.url)}. If that is the same store, join the group once "
+                    "before the move. Otherwise use `mosaik log copy`",
+                    expected=shown_location(entry.url),
+                    found="a log that is expected in another store",
+                )
+
+    def _require_logs(self, store: Store, location: str) -> None:
+        """Refuse a store unless it is current for each entry with this location."""
+        held = {(each.key.hex(), each.machine): each for each in store.logs()}
+        for entry in self._entries_at(location):
+            if (identity := held.get((entry.key, entry.machine))) is None:
+                found = f"{store.shared.url} holds no log of group {entry.group[:10]}"
+                raise UnexpectedStore(
+                    f"{found}. Put the right store back, or give that log up with `mosaik log reset "
+                    f"--data-dir {quote(str(self._data_dir))} --group {entry.group[:10]}`",
+                    found=found,
+                )
+            StoreCheck(self._data_dir, identity, location).require_expected(store.log(identity))
+
+    def _require_place(self) -> None:
+        """Refuse a path that suggests an unmounted volume, or that would be deleted with the source."""
+        source, target = (_path_of(self._locate(each)) for each in (self._source, self._target))
+        if target is None:
+            return
+        probe = probe_storage(self._target, peer=self._peer, data_dir=self._data_dir)
+        if probe is not None and probe.missing and (probe.dangling or not target.parent.is_dir()):
+            missing = probe.missing if probe.dangling else f"{target.parent} does not exist"
+            raise StorageUnavailable(f"{missing}; mount the volume, or create the directory")
+        if source is not None and target.is_relative_to(source):
+            raise ConfigError(f"{target} is inside the old store; choose a path outside {source}")
+
+    def _claim(self, source: Store, target: Store) -> MoveRecord:
+        """Make sure that the target is another store and empty, and record that."""
+        if _id_of(target) == _id_of(source):
+            raise ConfigError("url and move_from name the same store; remove move_from")
+        if self._is_claimed(target):
+            for identity in target.logs():
+                target.log(identity).delete()
+        prepare_target(target, source.logs())
+        record = MoveRecord(
+            phase="copying",
+            source=self._locate(self._source),
+            source_digest=_digest_of(source),
+            target=self._locate(self._target),
+            target_id=_id_of(target),
+        )
+        self._manifest.put_move(record)
+        return record
+
+    def _is_claimed(self, target: Store) -> bool:
+        """Return True if the target holds only what an uncommitted attempt at this move has put there."""
+        record = self._manifest.move()
+        if record is None or record.phase != "copying" or record.target_id != _id_of(target):
+            return False
+        entries = filter(None, map(self._manifest.get, target.logs()))
+        is_unused = all(each.reset or same_location(each.url, record.source) for each in entries)
+        return is_unused and self._is_at(self._source, record.source)
+
+    def _finish(self, record: MoveRecord, source: str, target: str) -> None:
+        """Take the steps after the commit. The node can start even if the deletion fails."""
+        if self._entries_at(record.source) and not self._switch(record, source, target):
+            return
+        try:
+            if self._is_target_intact(record, target):
+                self._delete_source(record, source)
+            else:
+                self._keep_source(record, "the new store was replaced since")
+        except MosaikError as error:
+            if source == self._target:  # The move back needs its place.
+                raise
+            warn(
+                f"the logs are now in {self._show(target)}, but the old store was not deleted: "
+                f"{error}. The next start tries again, unless you delete {self._manifest.move_path}"
+            )
+
+    def _switch(self, record: MoveRecord, source: str, target: str) -> bool:
+        """Point the manifest to the target. If the source has changed, revoke the commit and return False."""
+        with self._open(source) as old:
+            if _digest_of(old) != record.source_digest:  # An earlier release has run on it.
+                self._record_logs(old, record.source, record.source)
+                self._manifest.put_move(replace(record, phase="copying"))
+                return False
+        self._manifest.put_move(record)  # A killed process may have left it unsynced.
+        with self._open(target) as new:
+            self._record_logs(new, record.source, record.target)
+        return True
+
+    def _is_target_intact(self, record: MoveRecord, url: str) -> bool:
+        """Return True if it is the store that the move has filled. Raise if it is missing or stale."""
+        with self._open(url) as target:
+            self._require_logs(target, record.target)
+            return _id_of(target) == record.target_id
+
+    def _record_logs(self, store: Store, old: str, new: str) -> None:
+        """Rewrite the entries with the location ``old`` from the logs of the store at ``new``."""
+        self._require_logs(store, old)
+        entries = {*self._entries_at(old)}
+        for identity in store.logs():
+            if self._manifest.get(identity) in entries:
+                StoreCheck(self._data_dir, identity, new).record(store.log(identity))
+
+    def _delete_source(self, record: MoveRecord, url: str) -> None:
+        url = self._named(url)
+        if record.phase != "deleting" or not self._delete_remnant(url):
+            with self._open(url) as source:
+                entries = filter(None, map(self._manifest.get, source.logs()))
+                has_left = all(it.reset or same_location(it.url, record.target) for it in entries)
+                if not has_left or _digest_of(source) != record.source_digest:
+                    self._keep_source(record, "it may have been used since it was copied")
+                    return
+            self._manifest.put_move(replace(record, phase="deleting"))
+            with deleting_storage(url, data_dir=self._data_dir) as deletion:
+                deletion.run()
+        self._manifest.remove_move()
+        names = map(shown_location, (record.target, record.source))
+        _logger.info("moved the logs to %s, and deleted %s", *names)
+
+    def _delete_remnant(self, url: str) -> bool:
+        """Complete an interrupted deletion. Return False if there is a whole store."""
+        try:
+            with deleting_storage(url, data_dir=self._data_dir) as deletion:
+                if deletion.has_begun:
+                    deletion.run()
+                return deletion.has_begun
+        except StorageUnavailable as error:
+            if NO_STORE not in str(error):
+                raise
+            return True
+
+    def _keep_source(self, record: MoveRecord, reason: str) -> None:
+        warn(
+            f"{shown_location(record.source)} was not deleted after its move, because {reason}; if "
+            "nothing needs it, use `mosaik storage delete`"
+        )
+        self._manifest.remove_move()
+
+    def _open(self, url: str) -> Store:
+        """Open an existing store of this node."""
+        url = self._named(url)
+        examine_storage(url, data_dir=self._data_dir)
+        if (owner := owner_of_storage(url, data_dir=self._data_dir)) != self._peer:
+            raise StorageMismatch(
+                f"this store belongs to node {short(owner)}, not to {short(self._peer)}; name this "
+                "node's own stores in url and move_from",
+                part="peer",
+                url=self._show(url),
+            )
+        return open_storage(url, peer=self._peer, data_dir=self._data_dir)
+
+    def _create_target(self) -> Store:
+        return open_storage(self._target, peer=self._peer, data_dir=self._data_dir)
+
+    def _named(self, url: str) -> str:
+        return node_store_url(url, self._data_dir, self._peer)
+
+    def _locate(self, url: str) -> str:
+        return locate_storage(self._named(url), data_dir=self._data_dir)
+
+    def _show(self, url: str) -> str:
+        return shown_location(self._locate(url))
+
+    def _is_at(self, url: str, location: str) -> bool:
+        return same_location(location, self._locate(url))
+
+    def _entries_at(self, location: str) -> list[ManifestEntry]:
+        entries = self._manifest.entries()
+        return [each for each in entries if not each.reset and same_location(each.url, location)]
+
+    @contextmanager
+    def _naming_the_way_back(self) -> Generator[None]:
+        try:
+            yield
+        except MosaikError as error:
+            room = ", and remove a partial copy with `mosaik storage delete`"
+            error.args = (
+                f"the logs were not moved from {self._show(self._source)}: {error}. The next start "
+                "tries again. To stay on the old store, set [storage] url back to it"
+                + (room if isinstance(error, StorageFull) else ""),
+            )
+            raise
+
+    @contextmanager
+    def _progress(self, label: str, total: int | None) -> Generator[ProgressCallback]:
+        done, reported = 0, time.monotonic()
+
+        def advance(count: int) -> None:
+            nonlocal done, reported
+            if self._is_cancelled.is_set():
+                raise StorageClosed("the node was stopped")
+            done += count
+            if done == total or time.monotonic() - reported >= _REPORT_INTERVAL:
+                reported = time.monotonic()
+                _logger.info("%s the logs: %d of %s entries", label, done, total)
+
+        yield advance
+
+
+def _id_of(store: Store) -> str:
+    """Return the id of the store itself. Unlike the store ids of its logs, a copy does not inherit it."""
+    return store.shared.metadata.store.hex()
+
+
+def _digest_of(store: Store) -> str:
+    """Return a digest of a store's id and logs. A log's last checksum covers all its entries."""
+    logs = sorted(store.logs(), key=lambda each: each.group)
+    headers = [intact_header(each, store.log(each)) for each in logs]
+    return blake2s(msgspec.msgpack.encode((_id_of(store), headers))).hexdigest()
+
+
+def _path_of(location: str) -> Path | None:
+    url = StorageURL.parse(location)
+    path = None if url.host else url.file_path()
+    return path and path.resolve()

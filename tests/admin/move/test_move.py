@@ -1,0 +1,309 @@
+"""What ``move_from`` moves, and what it never overwrites or deletes."""
+
+import asyncio
+import shutil
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import httpx
+import pytest
+from msgspec.structs import replace
+
+from examples.journal import Journal
+from mosaik import EncryptionKey, GroupTerminated
+from mosaik.admin.copy import copy_logs, copy_store, require_equal
+from mosaik.admin.move import StoreMove
+from mosaik.errors import (
+    ConfigError,
+    MosaikError,
+    StorageLocked,
+    StorageMismatch,
+    StorageUnavailable,
+    UnexpectedStore,
+)
+from mosaik.storage import Batch
+from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.store_check import StoreCheck
+from tests.admin.move.nodes import interrupt, network_of, printed_source, start
+from tests.planting import Change, edits, returns, skips
+from tests.storage.durability.restarts import refusal
+from tests.storage.stores import require, url_of
+
+
+class Remote:
+    """A conditional store without a lock, which every host name leads to."""
+
+    durable = conditional = True
+
+    def __init__(self, url: str, *, file: str) -> None:
+        self._journal = Journal(file)
+
+    def open(self) -> None:
+        self._journal.open()
+
+    def state(self) -> bytes | None:
+        return self._journal.state()
+
+    def read(self, first: int, last: int) -> Any:
+        return self._journal.read(first, last)
+
+    def write(self, batch: Batch) -> None:
+        if self.state() != batch.previous_state:
+            raise StorageLocked("another writer")
+        self._journal.write(batch)
+
+    def close(self) -> None:
+        self._journal.close()
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Path:
+    require("lmdb")
+    assert start(tmp_path / "node", "lmdb") == [1, 1]
+    return tmp_path / "node"
+
+
+@pytest.fixture(params=["conditional", "postgres", "mariadb"])
+def remote(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
+    if request.param == "conditional":
+        yield f"python://127.0.0.1/db?class={__name__}:Remote&file={tmp_path.as_posix()}/remote"
+        return
+    from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
+
+    kind = KINDS[request.param]
+    with closing(ServerUnderTest(kind, *find_or_skip(kind))) as server:
+        yield server.url(tmp_path)
+
+
+def test_printed_line_moves_all_groups_there_and_back(node: Path) -> None:
+    assert start(node, "sqlite", printed_source(node, "sqlite"), groups=1) == [2]
+    assert not (node / "lmdb").exists()
+    assert start(node, "sqlite", "uninstalled://gone/db", groups=1) == [3]
+    assert "with_log_storage" in str(refusal(node, "lmdb"))
+    assert start(node, "lmdb", printed_source(node, "lmdb", "lmdb")) == [4, 2]
+    assert not [*node.glob("sqlite*")]
+
+
+def test_new_node_ignores_source_and_needs_url(tmp_path: Path) -> None:
+    source = "postgresql://app:hunter2@127.0.0.1:1/db"
+    assert start(tmp_path, "sqlite", source, groups=1) == [1]
+    assert "hunter2" not in repr(network_of(tmp_path, "sqlite", source).config)
+    with pytest.raises(ConfigError, match="move_from needs"):
+        start(tmp_path, None, "sqlite")
+
+
+@pytest.mark.slow
+def test_server_under_two_names_is_not_deleted(node: Path, remote: str) -> None:
+    if (alias := remote.replace("127.0.0.1", "localhost")) == remote:
+        pytest.skip("the server has no known alias")
+    start(node, remote, "lmdb", groups=0)
+    assert start(node, alias, remote, groups=1) == [2]
+    assert start(node, alias, remote) == [3, 2]
+    assert start(node, "lmdb", alias) == [4, 3]
+
+
+@pytest.mark.slow
+def test_interrupted_moves_to_and_from_server_are_finished(node: Path, remote: str) -> None:
+    steps = ("verify_and_activate", "StoreMove._switch", "deleting_storage", "Manifest.remove_move")
+    for count, (old, new) in enumerate([("lmdb", remote), (remote, "lmdb"), ("lmdb", remote)], 2):
+        for step in steps:
+            interrupt(step, node, new, old)
+        assert start(node, new, old) == [count, count]
+        assert Manifest(node).move() is None
+
+
+@pytest.mark.slow
+def test_wrong_key_creates_no_target_and_new_key_is_used(tmp_path: Path) -> None:
+    node, old, new = tmp_path / "node", str(tmp_path / "old"), str(tmp_path / "new")
+    target = url_of("sqlite", tmp_path)
+    for path in (old, new):
+        EncryptionKey.generate().write_file(path)
+    start(node, "sqlite", encryption_key_file=old)
+    for wrong in (new, None):
+        with pytest.raises(StorageMismatch, match=r"not moved.*key"):
+            start(node, target, "sqlite", encryption_key_file=wrong)
+    assert not [*tmp_path.glob("sqlite*")]
+    start(node, target, "sqlite", encryption_key_file=new, previous_encryption_key_files=[old])
+    assert start(node, target, encryption_key_file=new) == [3, 3]
+
+
+@pytest.mark.slow
+def test_missing_source_and_volatile_or_foreign_store_are_refused(node: Path) -> None:
+    other = node.with_name("other")
+    start(other, "lmdb")
+    with pytest.raises(ConfigError, match="durable"):
+        start(node, "memory", "lmdb")
+    with pytest.raises(StorageMismatch, match="belongs to node"):
+        start(node, url_of("lmdb", other), "lmdb")
+    (node / "lmdb").rename(node.with_name("away"))
+    with pytest.raises(StorageUnavailable, match=r"not moved.*no store"):
+        start(node, "sqlite", "lmdb")
+    (other / "lmdb").rename(node / "lmdb")
+    with pytest.raises(StorageMismatch, match="belongs to node"):
+        start(node, "sqlite", "lmdb")
+    assert not [*node.glob("sqlite*")]
+    assert start(other, url_of("lmdb", node)) == [2, 2]
+
+
+@pytest.mark.slow
+def test_uncommitted_target_that_was_used_is_not_overwritten(node: Path) -> None:
+    interrupt("StoreMove._switch", node, "sqlite", "lmdb")
+    record = Manifest(node).move()
+    assert record is not None
+    Manifest(node).put_move(replace(record, phase="copying"))
+    assert start(node, "sqlite", groups=1) == [2]
+    assert start(node, "sqlite", "lmdb") == [3, 2]
+    assert (node / "lmdb").exists()
+
+
+@pytest.mark.slow
+def test_failed_deletion_warns_and_is_repeated(
+    node: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        failure = Mock(side_effect=StorageUnavailable("no permission"))
+        patch.setattr("mosaik.admin.move.deleting_storage", failure)
+        assert start(node, "sqlite", "lmdb") == [2, 2]
+    assert "not deleted: no permission" in caplog.text
+    assert start(node, "sqlite", "lmdb") == [3, 3]
+    assert not (node / "lmdb").exists()
+
+
+def test_cancelled_move_was_healthy_and_leaves_source(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_begun, may_continue = threading.Event(), threading.Event()
+
+    def held(*args: Any) -> None:
+        has_begun.set()
+        assert may_continue.wait(60)
+        copy_logs(*args)
+
+    async def run() -> list[int]:
+        network = network_of(node, "sqlite", "lmdb")
+        transport = httpx.ASGITransport(network.monitoring_app())
+        starting = asyncio.create_task(network.start())
+        assert await asyncio.to_thread(has_begun.wait, 60)
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+            statuses = [(await client.get(path)).status_code for path in ("/healthz", "/readyz")]
+        starting.cancel()
+        await asyncio.sleep(0)
+        may_continue.set()
+        await asyncio.wait([starting])
+        return statuses
+
+    monkeypatch.setattr("mosaik.admin.move.copy_logs", held)
+    assert asyncio.run(run()) == [200, 503]
+    assert start(node, "lmdb") == [2, 2]
+
+
+def stale_source_is_not_copied(node: Path) -> None:
+    before = Path(shutil.copytree(node / "lmdb", node.with_name("before")))
+    start(node, "lmdb")
+    shutil.rmtree(node / "lmdb")
+    before.rename(node / "lmdb")
+    with pytest.raises(UnexpectedStore, match=r"not moved.*older copy"):
+        start(node, "sqlite", "lmdb", groups=0)
+
+
+def log_that_runs_elsewhere_is_not_copied(node: Path) -> None:
+    copy_store("lmdb", url_of("lmdb", node.parent), data_dir=node)
+    start(node, url_of("lmdb", node.parent), groups=1)
+    with pytest.raises(UnexpectedStore, match="may be stale"):
+        start(node, "sqlite", "lmdb", groups=0)
+
+
+def unsafe_place_is_refused(node: Path) -> None:
+    with pytest.raises(StorageUnavailable, match="mount the volume"):
+        start(node, url_of("sqlite", node / "unmounted"), "lmdb")
+    with pytest.raises(ConfigError, match="inside the old store"):
+        start(node, url_of("sqlite", node / "lmdb"), "lmdb")
+
+
+def source_of_copy_by_hand_stays(node: Path) -> None:
+    copy_store("lmdb", "sqlite", data_dir=node)
+    assert start(node, "sqlite", "lmdb") == [2, 2]
+    assert (node / "lmdb").exists()
+    assert printed_source(node, "lmdb", "sqlite").startswith("sqlite://")
+
+
+def source_is_refused_after_commit(node: Path) -> None:
+    interrupt("StoreMove._switch", node, "sqlite", "lmdb")
+    assert start(node, "lmdb", printed_source(node, "lmdb")) == [2, 2]
+
+
+def source_that_earlier_release_has_used_is_copied_again(node: Path) -> None:
+    interrupt("StoreMove._switch", node, "sqlite", "lmdb")
+    _run_unrecorded(node)
+    assert start(node, "sqlite", "lmdb") == [3, 3]
+
+
+def changed_source_is_not_deleted(node: Path) -> None:
+    interrupt("deleting_storage", node, "sqlite", "lmdb")
+    _run_unrecorded(node)
+    start(node, "sqlite", "lmdb", groups=0)
+    assert (node / "lmdb").exists()
+
+
+def source_stays_while_target_is_missing(node: Path) -> None:
+    interrupt("deleting_storage", node, "sqlite", "lmdb")
+    (node / "sqlite.db").unlink()
+    with pytest.raises(GroupTerminated, match="no store"):
+        start(node, "sqlite", "lmdb")
+    assert (node / "lmdb").exists()
+    Manifest(node).move_path.unlink()
+    assert start(node, "lmdb") == [2, 2]
+
+
+def source_stays_if_copy_differs(node: Path) -> None:
+    with pytest.MonkeyPatch.context() as patch, suppress(MosaikError):
+        patch.setattr("mosaik.admin.copy.complete_log", Mock())
+        start(node, "sqlite", "lmdb", groups=0)
+    assert (node / "lmdb").exists()
+
+
+def _run_unrecorded(node: Path) -> None:
+    """Write to the source as a follower of 0.13 does that is then killed."""
+    with pytest.MonkeyPatch.context() as patch:
+        returns(Manifest.move, None).plant(patch)
+        skips(Manifest.put).plant(patch)
+        start(node, "lmdb")
+
+
+_DIFFERS = "_digest_of({}) != record.source_digest"
+#: Each safety rule, and a bug that breaks it.
+RULES: dict[Callable[[Path], None], Change] = {
+    stale_source_is_not_copied: skips(StoreMove._require_logs),
+    log_that_runs_elsewhere_is_not_copied: skips(StoreMove._require_current),
+    unsafe_place_is_refused: skips(StoreMove._require_place),
+    source_of_copy_by_hand_stays: returns(StoreMove._is_claimed, True),
+    source_is_refused_after_commit: skips(StoreCheck._refuse_source_of_move),
+    source_that_earlier_release_has_used_is_copied_again: edits(
+        StoreMove._switch, _DIFFERS.format("old"), "False"
+    ),
+    changed_source_is_not_deleted: edits(
+        StoreMove._delete_source, _DIFFERS.format("source"), "False"
+    ),
+    source_stays_while_target_is_missing: returns(StoreMove._is_target_intact, True),
+    source_stays_if_copy_differs: skips(require_equal),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", RULES)
+def test_move_keeps_rule(rule: Callable[[Path], None], node: Path) -> None:
+    rule(node)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", RULES)
+def test_rule_fails_with_planted_bug(
+    rule: Callable[[Path], None], node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    RULES[rule].plant(monkeypatch)
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        rule(node)
