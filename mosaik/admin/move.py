@@ -131,7 +131,12 @@ class StoreMove:
         # This comes first, because even the source's plugin may be gone by now.
         if all(each.reset or each in in_target for each in self._manifest.entries()):
             return False
-        if not self._entries_at(self._locate(self._source)):
+        try:
+            source = self._locate(self._source)
+        except MosaikError as error:
+            error.args = (f"[storage] move_from: {error}",)
+            raise
+        if not self._entries_at(source):
             return False
         if in_target or self._is_target_occupied():
             warn(

@@ -411,7 +411,7 @@ def _move_remedy(source: str) -> str:
     shown = shown_location(source)
     is_complete = not (_host(source) or MASK in shown)
     hint = "" if is_complete else ", with that store's credentials and options"
-    return f'move the log by adding `move_from = "{shown}"` to [storage]{hint}'
+    return f'move the log by setting `move_from = "{shown}"` in [storage]{hint}'
 
 
 def _dangling(probe: Probe) -> UnexpectedStore:

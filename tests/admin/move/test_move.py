@@ -88,6 +88,12 @@ def test_printed_line_moves_all_groups_there_and_back(node: Path) -> None:
     assert not [*node.glob("sqlite*")]
 
 
+def test_invalid_source_is_refused_with_the_name_of_the_setting(node: Path) -> None:
+    for source in "lmbd", "data/lmdb":
+        with pytest.raises(MosaikError, match=rf"^\[storage\] move_from: .*'{source}'"):
+            start(node, "sqlite", source)
+
+
 def test_new_node_ignores_source_and_needs_url(tmp_path: Path) -> None:
     source = "postgresql://app:hunter2@127.0.0.1:1/db"
     assert start(tmp_path, "sqlite", source, groups=1) == [1]
