@@ -60,9 +60,7 @@ def advise(stores: Sequence[Measurement]) -> str:
     if not safe:
         return "No store that survives a power loss was measured, so there is none to recommend."
     if len(safe) == 1:
-        return (
-            f"Only {safe[0].name} ran and survives a power loss; name another to compare it with."
-        )
+        return f"Only {safe[0].name} ran and survives a power loss; install or name another."
     if len(safe[0].turns) < MIN_TURNS:
         return "There were too few turns to tell a difference from noise; raise --seconds."
     singles = _fastest(safe, lambda turn: turn.commit_p50_ms)

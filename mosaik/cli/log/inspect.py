@@ -58,7 +58,7 @@ def _store_fields(report: StoreReport) -> _Fields:
         return [("corruption", report.corruption)]
     return [
         ("node", report.peer[:10]),
-        ("store id", report.store),
+        ("id", report.store),  # A "store id" belongs to a log, and is part of its replica.
         ("engine", report.engine),
         ("size", "unknown" if report.size is None else format_size(report.size)),
         ("capabilities", ", ".join(report.capabilities) or "none"),
