@@ -469,6 +469,19 @@ def names_credential(path: str | os.PathLike[str]) -> bool | None:
     return True if True in kinds else None if None in kinds else False
 
 
+def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables without those that `Config.load` reads or refuses."""
+    return {
+        name: value
+        for name, value in environ.items()
+        if not (_is_setting(name) or name == PATH_VARIABLE or name in _MISSPELLED_VARIABLES)
+    }
+
+
+def _is_setting(variable: str) -> bool:
+    return variable.startswith(_PREFIX) and _SEPARATOR in variable
+
+
 def without_group_keys(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the variables without those that name a group key."""
     unwanted = {each.source for each in _group_keys([*_from_environment(environ)])}
@@ -598,7 +611,7 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[_Setting]:
             raise ConfigError(
                 f"{variable} is not a setting; did you mean {_MISSPELLED_VARIABLES[variable]}?"
             )
-        if variable.startswith(_PREFIX) and _SEPARATOR in variable:
+        if _is_setting(variable):
             section, _, name = variable.removeprefix(_PREFIX).lower().rpartition(_SEPARATOR)
             section = section.replace(_SEPARATOR, ".", 1)
             if section == _OPTIONS and not variable.isupper():  # such as authSource

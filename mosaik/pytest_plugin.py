@@ -7,7 +7,9 @@ of mosaik only when a test requests the fixture.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Collection, Generator, Mapping
+import shlex
+import sys
+from collections.abc import Collection, Generator, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -28,6 +30,29 @@ _FAST_TIMING: Final = {
     "forward_timeout": 1.0,
     "query_timeout": 1.0,
 }
+#: Whether the test that is being parametrized uses the `cluster` fixture.
+_USES_CLUSTER: Final = pytest.StashKey[bool]()
+#: Whether a phase of the test has failed.
+_HAS_FAILED: Final = pytest.StashKey[bool]()
+#: The cluster that the fixture has given to a test.
+_CLUSTER: Final = pytest.StashKey["Cluster"]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the command-line options."""
+    group = parser.getgroup("mosaik")
+    group.addoption(
+        "--mosaik-storage",
+        action="append",
+        metavar="NAME_OR_URL",
+        help="run the `cluster` fixture on this store instead of the marker's; may be repeated",
+    )
+    group.addoption(
+        "--mosaik-seed",
+        type=int,
+        metavar="N",
+        help="fix the sequence of the `cluster` fixture's random faults; timing is not replayed",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -41,12 +66,87 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> Generator[None, object, object]:
+    """Run a test once for each named store, unless its own parameters choose the store."""
+    uses_cluster = metafunc.config.stash[_USES_CLUSTER] = "_mosaik_storage" in metafunc.fixturenames
+    result = yield
+    # pytest has no public view of the parameters that markers, fixtures and other hooks have added.
+    if uses_cluster and not any(map(_stores_of_call, metafunc._calls)):  # pyright: ignore[reportPrivateUsage]
+        stores = _stores_of_test(metafunc.definition)
+        if stores:
+            metafunc.parametrize("_mosaik_storage", stores, indirect=True)
+    return result
+
+
+def pytest_make_parametrize_id(config: pytest.Config, val: object) -> str | None:
+    """Keep the secrets of a URL out of the id of a test that uses the `cluster` fixture."""
+    if not (config.stash.get(_USES_CLUSTER, False) and isinstance(val, str) and "://" in val):
+        return None
+    from mosaik._util.urls import mask_url
+
+    return mask_url(val)
+
+
+def _stores_of_call(call: Any) -> list[Any]:
+    """Return the stores that one set of a test's parameters names, by a value or by a marker."""
+    return [call.params["cluster"]] if "cluster" in call.params else _stores_of_markers(call.marks)
+
+
+def _stores_of_test(test: pytest.Item) -> list[Any]:
+    """Return the stores that the command line names, or else those of the test's markers."""
+    markers = (marker for node in test.listchain() for marker in node.own_markers)
+    return test.config.getoption("mosaik_storage") or _stores_of_markers(markers)
+
+
+def _stores_of_markers(markers: Iterable[pytest.Mark]) -> list[Any]:
+    """Return the stores of the last marker that names any. An invalid value counts as one store."""
+    stores: list[Any] = []
+    for marker in markers:
+        if marker.name == "mosaik" and "storage" in marker.kwargs:
+            value = marker.kwargs["storage"]
+            # pytest would skip a test with an empty list, and the run would pass.
+            stores = list(value) if type(value) in (list, tuple) and value else [value]
+    return stores
+
+
 @pytest.fixture
-def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster]:
+def _mosaik_storage(request: pytest.FixtureRequest) -> str:  # pyright: ignore[reportUnusedFunction]
+    """Return the test's store.
+
+    The plugin parametrizes this fixture, because a project may have a `cluster` of its own.
+    """
+    call = getattr(request.node, "callspec", None)
+    stores = (call and _stores_of_call(call)) or _stores_of_test(request.node) or ["sqlite"]
+    stores = [each.values[0] if hasattr(each, "marks") else each for each in stores]  # pytest.param
+    store = getattr(request, "param", stores[0])
+    if store not in stores or (len(stores) > 1 and not hasattr(request, "param")):
+        raise pytest.UsageError(
+            f"{request.node.nodeid} names several stores, but cannot be repeated for each; make "
+            "`cluster` an argument of the test, and name the stores in one place: in "
+            "@pytest.mark.mosaik(storage=[...]), with --mosaik-storage, or one in each parameter"
+        )
+    if not isinstance(store, str):
+        raise pytest.UsageError(
+            f"the store of {request.node.nodeid} is of type {type(store).__name__}; pass a name or "
+            "URL, such as 'lmdb' or 'python://?class=module:Class'. The marker also takes a list of "
+            "at least one"
+        )
+    return store
+
+
+@pytest.fixture
+def cluster(
+    request: pytest.FixtureRequest, tmp_path: Path, _mosaik_storage: str
+) -> Generator[Cluster]:
     """Provide an instrumented `mosaik.testing.Cluster`. Start it with `async with cluster:`.
 
     `@pytest.mark.mosaik(...)` takes the keyword arguments of `Cluster`. Markers on the module, the
     class and the test are merged, and the closest one wins. Timeouts are shorter than the defaults.
+
+    A list as the marker's `storage` runs the test once for each store, and `--mosaik-storage`
+    replaces the marker's stores. A store that is this fixture's parameter comes before both. The
+    first start fails unless every node opens that store.
 
     The nodes can import the same modules as the test: those next to the test or its top-level
     package, in the project root, and on pytest's `pythonpath`. The test fails if it leaves a node
@@ -55,8 +155,9 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
     Raises:
         pytest.UsageError: A marker argument is positional, unknown or of the wrong type.
     """
-    from mosaik.testing.processes.cluster import Cluster
+    from mosaik.testing.processes.checked_cluster import CheckedCluster
 
+    __tracebackhide__ = True  # pytest would show the arguments, and a URL may have secrets.
     arguments: dict[str, Any] = {}
     consensus: dict[str, Any] = dict(_FAST_TIMING)
     # Collect markers from the outermost to the closest. `iter_markers` does not order the markers
@@ -72,7 +173,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
             )
         consensus |= marker.kwargs.get("consensus", {})
         arguments |= {name: value for name, value in marker.kwargs.items() if name != "consensus"}
-    _validate_arguments(arguments, inspect.signature(Cluster).parameters)
+    arguments["storage"] = _mosaik_storage
+    _validate_arguments(arguments, inspect.signature(CheckedCluster).parameters)
     directory = arguments.pop("directory", tmp_path / "cluster")
     # Like pytest, add the directory above the top-level package. Adding the package directory
     # itself would let its modules shadow others.
@@ -80,10 +182,15 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
     project_paths = [import_root, request.config.rootpath, *request.config.getini("pythonpath")]
     path = [*arguments.pop("path", ()), *project_paths]
     settings: dict[str, Any] = {"instrumented": True, "path": path, **arguments}
-    instance = Cluster(directory, consensus=consensus, **settings)
+    instance = CheckedCluster(directory, consensus=consensus, **settings)
+    if (seed := request.config.getoption("mosaik_seed")) is not None:
+        instance.seed = seed
+    request.node.stash[_CLUSTER] = instance
     yield instance
+    del request.node.stash[_CLUSTER]
     running = instance.kill_remaining()
-    if running:
+    # A timeout interrupts a test inside its `async with` block.
+    if running and _HAS_FAILED not in request.node.stash:
         pytest.fail(
             f"the test left {', '.join(running)} running; start the cluster with `async "
             "with cluster:`"
@@ -91,6 +198,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Cluster
 
 
 def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) -> None:
+    __tracebackhide__ = True
     unknown = [name for name in arguments if name not in known]
     if unknown:
         names = ", ".join(known)
@@ -113,3 +221,49 @@ def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) ->
         raise pytest.UsageError(
             f"@pytest.mark.mosaik(start_timeout={timeout!r}): pass a positive number of seconds"
         )
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True, specname="pytest_runtest_makereport")
+def pytest_explain_failure(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add to a failure the report of each cluster that has run during the test."""
+    report = yield
+    if "mosaik.testing.report.failure" not in sys.modules:  # There has been no cluster.
+        return report
+    from mosaik.testing.report.failure import report_failure
+    from mosaik.testing.report.timeline import forget_stopped, recent
+
+    if report.failed and call.excinfo is not None:
+        item.stash[_HAS_FAILED] = True
+        for timeline in recent:
+            text = report_failure(timeline, call.excinfo.value, item.nodeid)
+            _add_section(report, "mosaik cluster", text)
+        if (instance := item.stash.get(_CLUSTER, None)) and instance.fault_runs:
+            _add_section(report, "mosaik faults", _how_to_repeat(item, instance.seed))
+    if call.when == "teardown":
+        forget_stopped()
+    return report
+
+
+def _add_section(report: pytest.TestReport, title: str, text: str) -> None:
+    # As a part of the traceback, it also reaches JUnit files and survives --show-capture=no.
+    if add_section := getattr(report.longrepr, "addsection", None):
+        add_section(title, text)
+    else:
+        report.sections.append((title, text))
+
+
+def _how_to_repeat(test: pytest.Item, seed: int) -> str:
+    from mosaik._util.urls import mask_url
+
+    start = test.config.invocation_params.dir
+    path = test.path.relative_to(start) if test.path.is_relative_to(start) else test.path
+    name = test.nodeid.partition("::")[2]
+    command = ["pytest", f"{path}::{name}", f"--mosaik-seed={seed}"]
+    stores: list[str] = test.config.getoption("mosaik_storage") or []
+    command += [f"--mosaik-storage={mask_url(store)}" for store in stores]
+    return (
+        "This repeats the sequence of faults. Timing is not replayed, so it may take several runs:\n"
+        f"  {shlex.join(command)}"
+    )

@@ -19,6 +19,7 @@ from examples.demo.load import DemoRecord, LoadGenerator, generations
 from examples.demo.verify import verify
 from examples.demo.watchdog import Watchdog
 from mosaik._util.loops import run_together
+from mosaik.config import Config
 from mosaik.errors import ConfigError
 from mosaik.groups import Group, Observer
 from mosaik.machines import Map
@@ -152,7 +153,7 @@ async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], N
 async def _replicate(
     options: DemoOptions, cluster: Cluster, report: DemoReport, watchdog: Watchdog
 ) -> LoadGenerator:
-    async with Network(cluster.network, bootstrap=cluster.addresses) as network:
+    async with Network(cluster.network, bootstrap=cluster.addresses, config=Config()) as network:
         consensus = cluster.consensus.with_leadership(Observer())
         builder = network.groups().with_key(cluster.key).with_state_machine(Map(str, str))
         async with builder.with_consensus_config(consensus).join() as group:

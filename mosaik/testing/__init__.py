@@ -4,7 +4,8 @@
 - `MemoryGroup` gives a real group of one member, for a test of a web handler.
 - `check_machine` searches for a sequence of commands that breaks a `Machine`.
 - `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
-  The pytest fixture `cluster` provides one.
+  The pytest fixture `cluster` provides one. `Cluster.faults` injects random faults, and
+  `Cluster.assert_consistent` checks the outcome.
 - `postgres_server` and `ContainerServer` give a database server that a test can kill and restart.
 - `Recorder` records client operations, and `assert_nothing_lost` and `assert_replicas_agree` check
   the replicas afterwards.
@@ -32,6 +33,7 @@ from mosaik.testing.processes.process import (
     ProcessEvent,
     RequestFailed,
 )
+from mosaik.testing.processes.random_faults import Faults, VacuousRun
 from mosaik.testing.recorder import AcknowledgedCommand, Recorder
 from mosaik.testing.servers.container import ContainerServer
 from mosaik.testing.servers.postgres import postgres_server
@@ -44,6 +46,7 @@ __all__ = [
     "ClusterNode",
     "ContainerServer",
     "DatabaseServer",
+    "Faults",
     "HarnessTask",
     "HarnessTasks",
     "MachineHarness",
@@ -60,6 +63,7 @@ __all__ = [
     "SnapshotDiffers",
     "StateChanged",
     "StoredLog",
+    "VacuousRun",
     "assert_nothing_lost",
     "assert_replicas_agree",
     "assert_snapshot_equivalent",

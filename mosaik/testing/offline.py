@@ -45,17 +45,18 @@ def read_log(
     data_dir: str | os.PathLike[str],
     command_type: Any = None,
     snapshots: str | None = None,
+    key_files: Iterable[str] | None = None,
 ) -> StoredLog:
     """Return all entries in the store of a stopped node, with their checksums verified.
 
     The call blocks. It does not modify any entry. If the log has a snapshot, that is verified too.
-    An encrypted store is read with the keys that the environment configures.
 
     Args:
         storage: The backend name or URL that the node was configured with.
         data_dir: The node's data directory.
         command_type: The state machine's command type. Without it, `Entry.command` is unavailable.
         snapshots: The URL of the node's snapshot store, if it is not the default.
+        key_files: The keys of an encrypted store. The default is those that the environment configures.
 
     Returns:
         The entries that have not been pruned, in index order.
@@ -65,7 +66,7 @@ def read_log(
         CorruptEntry: An entry is corrupt or missing.
         InvalidSnapshot: The snapshot is corrupt or missing, or does not cover the pruned entries.
     """
-    keys = read_keys(Config.load().storage.key_files())
+    keys = read_keys(Config.load().storage.key_files() if key_files is None else key_files)
     identity = Identity.in_directory(Path(data_dir))
     try:
         with using_keys(keys, as_found=True):

@@ -6,11 +6,12 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from mosaik.client import Client
-from mosaik.errors import CommandFailed, MosaikError, Offline
+from mosaik.errors import CommandFailed, MosaikError, Offline, Rejected
 from mosaik.groups import Group
 from mosaik.testing.linearizability import History
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import NotRunning, RequestFailed
+from mosaik.testing.report.timeline import begin_call
 
 _Target = ClusterNode | Group[Any, Any, Any] | Client[Any, Any, Any]
 
@@ -76,15 +77,19 @@ class Recorder:
         """
         command = deepcopy(command)
         operation_id = self.history.begin(self._key_of(command), command, client=client)
+        call = begin_call(operation_id, command, client)
         try:
             applied = await target.execute(command)
         except BaseException as error:  # A cancelled command may also have been applied.
             (self.history.discard if _was_rejected(error) else self.history.mark_unknown)(
                 operation_id
             )
+            is_certain = _was_rejected(error) or isinstance(error, Rejected)
+            call.fail("rejected" if is_certain else "unknown", error)
             raise
         index, result = int(applied), applied.result
-        self.history.end(operation_id, deepcopy(result), entry=index)
+        call.acknowledge(deepcopy(result), index)
+        self.history.end(operation_id, call.result, entry=index)
         self.acknowledged.append(AcknowledgedCommand(index, command))
         return result
 
@@ -105,12 +110,15 @@ class Recorder:
         """
         query = deepcopy(query)
         operation_id = self.history.begin(self._key_of(query), query, client=client)
+        call = begin_call(operation_id, query, client)
         try:
             result = await target.query(query)
-        except BaseException:  # A query without a result constrains nothing, however it ended.
+        except BaseException as error:  # A query without a result constrains nothing.
+            call.fail("rejected" if isinstance(error, Rejected) else "failed", error)
             self.history.discard(operation_id)
             raise
-        self.history.end(operation_id, deepcopy(result))
+        call.acknowledge(deepcopy(result))
+        self.history.end(operation_id, call.result)
         return result
 
     def _default_key(self, operation: Any) -> Hashable:

@@ -43,7 +43,10 @@ def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     assert "could not be reached" not in done.stderr
 
 
-def test_demo_without_kills_prints_summary_and_keeps_directory(tmp_path: Path) -> None:
+def test_demo_without_kills_prints_summary_and_keeps_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MOSAIK_CONFIG", "missing.toml")  # The demo must not read it.
     done = demo("--kills", "0", "--directory", str(tmp_path / "demo"))
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines()[-1] == (

@@ -1,4 +1,4 @@
-"""The cluster tests of the guides pass, and fail for a nondeterministic machine."""
+"""The cluster tests of the guides pass, and fail for a faulty store or machine."""
 
 from __future__ import annotations
 
@@ -11,20 +11,27 @@ from pathlib import Path
 import pytest
 
 from mosaik.storage import list_backends
+from tests.docs.crash_bugs import BUGS
 from tests.docs.pages import DOCS, ROOT, files, python_blocks
 
 PAGE = DOCS / "how-to" / "test-crash-recovery.md"
+OPENING_TEST = "test_crashes.py"
 
 
 @pytest.fixture(autouse=True)
 def sqlite() -> None:
-    row = next(each for each in list_backends() if each.scheme == "sqlite")
+    require("sqlite")
+
+
+def require(backend: str) -> None:
+    row = next(each for each in list_backends() if each.scheme == backend)
     if not row.importable:
         pytest.skip(row.problem)
 
 
 def run(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments]
+    command.append(f"--basetemp={directory / 'runs'}")
     return subprocess.run(
         command,
         cwd=directory,
@@ -45,9 +52,44 @@ def write(directory: Path) -> Path:
 @pytest.mark.slow
 def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     write(tmp_path)
-    done = run(tmp_path)
+    done = run(tmp_path, "--ignore", OPENING_TEST)
     assert done.returncode == 0, done.stdout
     assert "5 passed" in done.stdout
+
+
+def test_page_opens_with_a_test_of_at_most_20_lines() -> None:
+    name, text = next(iter(files(PAGE).items()))
+    assert name == OPENING_TEST
+    assert len(text.splitlines()) <= 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
+def test_opening_test_passes(backend: str, tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    require(backend)
+    write(tmp_path)
+    seed = pytestconfig.getoption("mosaik_seed") or 0
+    done = run(
+        tmp_path, f"{OPENING_TEST}::test_no_payment_is_lost[{backend}]", f"--mosaik-seed={seed}"
+    )
+    assert done.returncode == 0, done.stdout
+    assert "1 passed" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_opening_test_catches_a_planted_bug(
+    name: str, tmp_path: Path, pytestconfig: pytest.Config
+) -> None:
+    write(tmp_path)
+    BUGS[name].plant(tmp_path)
+    seed = pytestconfig.getoption("mosaik_seed") or 0
+    storage = "--mosaik-storage=python://?class=journal:Journal"
+    done = run(tmp_path, OPENING_TEST, storage, f"--mosaik-seed={seed}")
+    (tmp_path / "report.txt").write_text(done.stdout)
+    assert done.returncode == 1, done.stdout
+    for clue in BUGS[name].clues:
+        assert re.search(clue, done.stdout, re.MULTILINE), done.stdout
 
 
 @pytest.mark.slow

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from unittest.mock import patch
 
 import pytest
 
@@ -31,10 +29,26 @@ def require(backend: str) -> None:
 @contextmanager
 def encrypted_stores(enabled: bool = True) -> Generator[None]:
     """Give an encryption key to every node and conformance worker that starts in the block."""
-    with TemporaryDirectory(prefix="mosaik-key-") as directory, patch.dict(os.environ):
+    from mosaik.testing import ClusterNode
+    from mosaik.testing.storage import BackendUnderTest
+
+    start = ClusterNode.start
+    with (
+        TemporaryDirectory(prefix="mosaik-key-") as directory,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        path = str(Path(directory, "encryption.key"))
+
+        async def start_with_key(node: ClusterNode, *, timeout: float | None = None) -> None:
+            node.settings["storage"]["encryption_key_file"] = path
+            await start(node, timeout=timeout)
+
         if enabled:
-            EncryptionKey.generate().write_file(path := Path(directory, "encryption.key"))
-            os.environ["MOSAIK_STORAGE__ENCRYPTION_KEY_FILE"] = str(path)
+            EncryptionKey.generate().write_file(path)
+            patch.setenv("MOSAIK_STORAGE__ENCRYPTION_KEY_FILE", path)
+            # These two ignore the environment.
+            patch.setattr(ClusterNode, "start", start_with_key)
+            patch.setattr(BackendUnderTest, "encryption_key_file", path)
         yield
 
 

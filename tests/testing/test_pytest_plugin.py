@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from mosaik import ConfigError, EncryptionKey
+from mosaik.machines import Map
 from mosaik.testing import Cluster, ProcessEnded
+from mosaik.testing.storage import BackendUnderTest
+from tests.platforms import needs_posix
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -129,6 +134,158 @@ async def test_start_timeout_of_marker_limits_starts_and_restarts(cluster: Clust
     await cluster.kill()
 
 
+STORES = """
+import pytest
+on = lambda storage, **more: pytest.mark.mosaik(storage=storage, **more)
+pytestmark = on("rocksdb")
+URL = "db://ann:hunter2@host/app?token=hunter2"
+
+@pytest.fixture
+def check(request, cluster):
+    assert cluster.nodes[0].storage.removeprefix("switched+").split(":")[0] in request.node.name
+
+def test_module(check): pass
+@on(["lmdb", URL, pytest.param("memory", id="in-memory"), None])
+def test_list(check): pass
+@on([])
+def test_empty(check): pass
+@pytest.mark.parametrize("cluster", ["lmdb", URL], indirect=True)
+def test_indirect(check): pass
+@pytest.mark.parametrize("name", [pytest.param("lmdb", marks=on("lmdb"))])
+def test_marks(check, name): pass
+@on(["lmdb", "sqlite"])
+def test_late(request): request.getfixturevalue("cluster")
+@on(URL, nodes=0)
+def test_invalid(check): pass
+
+class TestOwn:
+    @pytest.fixture
+    def cluster(self): pass
+    @pytest.mark.parametrize("url", ["a://b?c=d"])
+    def test_it(self, cluster, url): pass
+"""
+MASKED = "db://***@host/app?token=***"
+NAMED_BY_PARAMETERS = {
+    "test_indirect[lmdb]",
+    f"test_indirect[{MASKED}]",
+    "test_marks[lmdb]",
+    "TestOwn::test_it[a://b?c=d]",
+}
+
+
+def ids_with(outcome: str, output: str) -> set[str]:
+    return set(re.findall(rf"^{outcome} test_it.py::(\S+)", output, re.MULTILINE))
+
+
+@pytest.mark.slow
+def test_each_test_gets_the_store_in_its_id_or_fails_alone(tmp_path: Path) -> None:
+    output = run(tmp_path, STORES).stdout
+    listed = {f"test_list[{each}]" for each in ("lmdb", MASKED, "in-memory")}
+    assert ids_with("PASSED", output) == {"test_module[rocksdb]", *listed, *NAMED_BY_PARAMETERS}
+    assert "1 failed, 8 passed, 3 errors" in output
+    assert "test_late names several stores" in output
+    assert "hunter2" not in output
+
+
+@pytest.mark.slow
+def test_storage_option_replaces_markers_but_not_parameters(tmp_path: Path) -> None:
+    output = run(tmp_path, STORES, "--mosaik-storage=one", "--mosaik-storage", "two").stdout
+    names = ("module", "list", "empty")
+    replaced = {f"test_{name}[{store}]" for name in names for store in ("one", "two")}
+    assert ids_with("PASSED", output) == replaced | NAMED_BY_PARAMETERS
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.mosaik(nodes=1, storage=["no-such-backend", "python://?class=no_such:Store"])
+async def test_start_fails_if_a_node_cannot_open_the_store(cluster: Cluster) -> None:
+    with pytest.raises(ProcessEnded, match=r"no.such"):
+        await cluster.__aenter__()
+
+
+@needs_posix("a wrapper command")
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.mosaik(nodes=1, wrapper=["env", "MOSAIK_STORAGE__URL=memory"])
+async def test_start_fails_if_a_node_opens_another_store(cluster: Cluster) -> None:
+    with pytest.raises(ConfigError, match=r"node-1 has opened memory, but the test names .*sqlite"):
+        await cluster.__aenter__()
+
+
+@pytest.fixture
+def developer_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Configure mosaik in every way, each of which fails whatever reads it."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "mosaik.toml").write_text("[")
+    for name in ("CONFIG", "STORAGE__URL", "STORAGE_URL", "STORAGE__ENCRYPTION_KEY_FILE"):
+        monkeypatch.setenv(f"MOSAIK_{name}", "missing")
+
+
+@needs_posix("a wrapper command")
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.usefixtures("developer_settings")
+@pytest.mark.mosaik(nodes=1, wrapper=["sh", "-c", '[ "$MOSAIK_OTHER" ] && exec "$@"', "sh"])
+async def test_nodes_get_only_the_settings_that_the_test_passes(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MOSAIK_OTHER", "inherited")
+    EncryptionKey.generate().write_file(cluster.directory / "own.key")
+    cluster.nodes[0].settings["storage"]["encryption_key_file"] = "own.key"
+    async with cluster, cluster.client() as client:
+        applied = await client.execute(Map.Insert("a", "b"))
+    logs = await cluster.read_logs(None)
+    assert logs["node-1"][-1].index >= int(applied)
+
+
+@pytest.mark.usefixtures("developer_settings")
+def test_kit_encrypts_only_with_the_key_that_the_test_passes(tmp_path: Path) -> None:
+    backend = BackendUnderTest("sqlite://{dir}/store")
+    with backend.open(tmp_path / "plain") as store:
+        assert not store.shared.keys
+    backend.encryption_key_file = str(tmp_path / "own.key")
+    EncryptionKey.generate().write_file(backend.encryption_key_file)
+    with backend.open(tmp_path / "encrypted") as store:
+        assert store.shared.keys
+
+
+TALLY = """
+from mosaik import Machine, command
+
+class Tally(Machine, name="tally"):
+    @command
+    def first(self) -> int:
+        return 1
+    @command
+    def second(self) -> int:
+        return 2
+"""
+COVERED = """
+import pytest
+from tally import Tally
+
+@pytest.mark.asyncio
+@pytest.mark.mosaik(nodes=1, storage="memory", machine="tally:Tally")
+async def test_it(cluster):
+    async with cluster:
+        node = await cluster.leader()
+        await node.execute(Tally.first())
+        await node.restart()
+        await node.wait_online()
+        await node.execute(Tally.second())
+    assert abs(node.process.exit_status) == 9
+"""
+
+
+@pytest.mark.slow
+def test_code_on_killed_nodes_counts_as_covered(tmp_path: Path) -> None:
+    pytest.importorskip("pytest_cov")
+    (tmp_path / "pyproject.toml").write_text('[tool.coverage.run]\npatch = ["subprocess"]\n')
+    (tmp_path / "tally.py").write_text(TALLY)
+    result = run(tmp_path, COVERED, "--cov=tally", "--cov-fail-under=100")
+    assert result.returncode == 0, result.stdout
+
+
 @pytest.mark.slow
 def test_cluster_works_across_consecutive_event_loops(tmp_path: Path) -> None:
     result = run(
@@ -209,6 +366,8 @@ def test_fixture_kills_leftover_nodes_and_fails_test(tmp_path: Path) -> None:
         "    asyncio.run(begin())\n"
         "def test_its_proxy_is_gone():\n"
         "    import threading\n"
+        "    for each in threading.enumerate():  # The fixture does not wait for them.\n"
+        "        if each.name != 'MainThread': each.join(60)\n"
         "    assert [each.name for each in threading.enumerate()] == ['MainThread']\n",
     )
     assert result.returncode == 1, result.stdout

@@ -71,14 +71,25 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
         op: ``execute`` and ``query`` take a command or a query as ``value``. ``status`` returns the
             leader, the log position and the machine version. ``upgrade`` calls `Group.upgrade`.
             ``wait_applied`` waits until the applied index reaches ``value``. ``state`` describes the
-            machine's attributes after all committed entries.
+            machine's attributes after all committed entries. ``wait_store_open`` returns the masked
+            URL of the store once it has been opened. ``save_coverage`` writes the data of
+            coverage.py, if that measures this process.
         value: The argument, in msgspec's JSON encoding.
         class_name: The class of ``value``, which selects a member of a union that has no tags.
         strong: Whether a query must be linearizable.
     """
 
     id: int
-    op: Literal["execute", "query", "wait_applied", "status", "state", "upgrade"]
+    op: Literal[
+        "execute",
+        "query",
+        "wait_applied",
+        "status",
+        "state",
+        "upgrade",
+        "wait_store_open",
+        "save_coverage",
+    ]
     value: msgspec.Raw = msgspec.Raw(b"null")
     class_name: str = ""
     strong: bool = True
@@ -148,13 +159,23 @@ async def _perform(
             return await _describe_state(group, machine)
         case "upgrade":
             return await group.upgrade()
+        case "wait_store_open":
+            running = group._running  # pyright: ignore[reportPrivateUsage]
+            await running.has_opened.wait()
+            return repr(running.storage)
+        case "save_coverage":
+            # This blocks the loop on purpose. The node is about to be killed, and must not get ahead.
+            if (module := sys.modules.get("coverage")) and (current := module.Coverage.current()):
+                current.save()
         case "status":
+            opened = group._running.opened  # pyright: ignore[reportPrivateUsage]
             return {
                 "leader": str(group.leader) if group.leader else None,
                 "is_leader": group.is_leader,
                 "applied": int(group.committed),
                 "log_position": tuple(map(int, group.log_position)),
                 "machine_version": group.machine_version,
+                "capabilities": sorted(opened.describe().capabilities) if opened else None,
             }
 
 

@@ -16,7 +16,13 @@ _CODEC: Final = PlainCodec[Any](Any)
 
 
 class AcknowledgedCommandLost(AssertionError):
-    """An acknowledged command is missing from a log, or a different command is at its index."""
+    """An acknowledged command is missing from a log, or a different command is at its index.
+
+    Attributes:
+        indexes: The indexes of the missing commands, where they are known. Provisional.
+    """
+
+    indexes: frozenset[int] = frozenset()
 
 
 def assert_nothing_lost(
@@ -50,11 +56,16 @@ def assert_nothing_lost(
     if not commands or not logs:
         raise ValueError("nothing to check: no command was acknowledged, or no log was given")
     problems = list(_find_duplicate_indexes(commands))
+    lost: set[int] = set()
     for name, log in logs.items():
-        problems += _find_missing(name, commands, log)
+        missing = _find_missing(commands, log)
+        lost.update(each.index for each in missing)
+        problems += _describe_missing(name, missing, len(commands), log)
     problems += _find_divergence(logs, max(each.index for each in commands))
     if problems:
-        raise AcknowledgedCommandLost("\n".join(problems))
+        error = AcknowledgedCommandLost("\n".join(problems))
+        error.indexes = frozenset(lost)
+        raise error
 
 
 def _find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable[str]:
@@ -69,19 +80,24 @@ def _find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable
 
 
 def _find_missing(
-    name: str, commands: Sequence[AcknowledgedCommand], log: Sequence[Entry[Any]]
-) -> Iterable[str]:
+    commands: Sequence[AcknowledgedCommand], log: Sequence[Entry[Any]]
+) -> list[AcknowledgedCommand]:
     by_index = {entry.index: entry for entry in log}
     covered = _last_covered(log)
-    missing = [
+    return [
         each
         for each in commands
         if each.index > covered and not _has_command(by_index.get(each.index), each.command)
     ]
+
+
+def _describe_missing(
+    name: str, missing: Sequence[AcknowledgedCommand], total: int, log: Sequence[Entry[Any]]
+) -> Iterable[str]:
     if missing:
-        yield f"{name} lacks {len(missing)} of {len(commands)} acknowledged commands, such as"
+        yield f"{name} lacks {len(missing)} of {total} acknowledged commands, such as"
     for each in missing[:_MAX_SHOWN]:
-        entry = by_index.get(each.index)
+        entry = next((entry for entry in log if entry.index == each.index), None)
         description = "nothing" if entry is None else _describe(entry)
         yield f"  {each.index}: {each.command}; found: {description}"
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from itertools import product
 from pathlib import Path
+from random import Random
+from secrets import randbelow
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -30,6 +32,8 @@ from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
+from mosaik.testing.processes.consistency import check_consistency, require_fault
+from mosaik.testing.processes.fault_kinds import FaultName
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode, NodeDisk
 from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import (
@@ -38,6 +42,11 @@ from mosaik.testing.processes.proxy import (
     missing_source_addresses,
     source_address,
 )
+from mosaik.testing.processes.random_faults import Faults, inject_faults
+from mosaik.testing.processes.recovery import RECOVERY_TIMEOUT
+from mosaik.testing.recorder import Recorder
+from mosaik.testing.report.failure import note_report
+from mosaik.testing.report.timeline import Timeline
 from mosaik.transport.tls import TlsTransport
 
 
@@ -45,7 +54,8 @@ class Cluster:
     """The node processes of one group.
 
     Use it as an async context manager: entering starts the nodes, and leaving kills them. Iterating
-    over a cluster yields its nodes.
+    over a cluster yields its nodes. A failed test gets a report with the nodes' errors and a
+    timeline. Without pytest, that is a note on the exception that leaves the block.
 
     ```python
     async with Cluster(tmp_path, nodes=3, storage="sqlite") as cluster:
@@ -78,6 +88,8 @@ class Cluster:
     Attributes:
         nodes: The nodes, named `node-1`, `node-2` and so on.
         key: The group key.
+        seed: The default seed of `faults`. It is random, unless pytest's `--mosaik-seed` sets it.
+        fault_runs: The progress of each `faults` block so far.
 
     Raises:
         ConfigError: The number of machines differs from `nodes`.
@@ -101,6 +113,7 @@ class Cluster:
         machines = _machine_per_node(machine, nodes)
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
+        self._timeline: Final = Timeline(self.directory)
         self._start_timeout: Final = start_timeout
         self.settings: Final[Mapping[str, Any]] = {
             "bootstrap_expect": nodes,
@@ -108,6 +121,8 @@ class Cluster:
             **(consensus or {}),
         }
         self.key: Final = self._load_or_create_key()
+        self.seed = randbelow(1_000_000)
+        self.fault_runs: Final[list[Faults]] = []
         self.instrumented: Final = instrumented
         self._missing_sources: Final = missing_source_addresses(nodes) if instrumented else []
         free = [f"127.0.0.1:{port}" for port in free_ports(2 * nodes)]
@@ -166,7 +181,15 @@ class Cluster:
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
         python = [*wrapper, sys.executable]
         return ClusterNode(
-            name, self.directory, address, url, settings, python, environ, self._start_timeout
+            name,
+            self.directory,
+            address,
+            url,
+            settings,
+            python,
+            environ,
+            self._start_timeout,
+            self._timeline,
         )
 
     def _make_proxy(self) -> ProxyThread:
@@ -246,7 +269,10 @@ class Cluster:
 
     async def kill(self) -> None:
         """Kill all nodes at the same time with SIGKILL, and wait for them to exit."""
-        await asyncio.gather(*(node.kill() for node in self.nodes))
+        try:
+            await asyncio.gather(*(node._save_coverage() for node in self.nodes))  # pyright: ignore[reportPrivateUsage]
+        finally:
+            await asyncio.gather(*(node.kill() for node in self.nodes))
 
     async def rolling_upgrade(self, machine: str) -> int:
         """Deploy a state machine on one node after another, and put its version in force.
@@ -281,12 +307,81 @@ class Cluster:
         """
         running = [node for node in self.nodes if node.is_running]
         for node in running:
+            self._timeline.lanes[node.name].go_down("left running, and killed")
             # The process may have exited while no event loop was watching it.
             with suppress(ProcessLookupError):
                 node.process.send_signal(Signals.SIGKILL)
         if self._proxy is not None:
             self._proxy.close()
         return [node.name for node in running]
+
+    # Random faults and the final check
+
+    def faults(
+        self,
+        *,
+        count: int | None = None,
+        seed: int | None = None,
+        kinds: Sequence[FaultName | Callable[[Cluster, Random], Awaitable[object]]] | None = None,
+        timeout: float = RECOVERY_TIMEOUT,
+    ) -> AbstractAsyncContextManager[Faults]:
+        """Inject random faults, one at a time, while an `async with` block runs. Provisional.
+
+        ```python
+        async with cluster.faults(count=5) as faults:
+            while not faults.done:
+                await recorder.execute(client, command)
+        ```
+
+        After each fault the cluster *recovers*: the network and the disks are healed, the nodes are
+        resumed or restarted, and all catch up. Leaving the block waits for the current fault and for
+        that recovery. An error in either interrupts the block.
+
+        Args:
+            count: The most faults to inject. By default they go on until the block ends.
+            seed: Fixes the order of the faults, their durations and the roles of their victims. It does
+                not replay timing. The default is `Cluster.seed`, plus one for each earlier block.
+            kinds: Some of `"kill_leader"`, `"kill_follower"`, `"kill_all"`, `"pause"`, `"partition"`,
+                `"failing_disk"`, `"slow_disk"` and `"full_disk"`, or your own async functions of the
+                cluster and a seeded `random.Random`. Each occurs once before any is repeated. The
+                default is every name that the store promises to survive and this system can inject.
+                Of those, a small `count` never omits `"kill_all"`.
+            timeout: Seconds that the nodes may take to catch up after a fault.
+
+        Raises:
+            ConfigError: An argument is invalid, or this cluster cannot have one of the kinds.
+            NotRunning: The cluster has not been started.
+            ProcessEnded: A node exited on its own, or did not recover.
+            VacuousRun: The block ended before the first fault.
+        """
+        _require_running(self.nodes)
+        faults = Faults(self.seed + len(self.fault_runs) if seed is None else seed)
+        self.fault_runs.append(faults)
+        return inject_faults(self, faults, count, kinds, timeout)
+
+    async def assert_consistent(
+        self, recorder: Recorder, *, timeout: float = RECOVERY_TIMEOUT
+    ) -> None:
+        """Assert that the replicas agree and have stored every acknowledged command. Provisional.
+
+        The cluster recovers as in `faults`, and must pass `assert_replicas_agree`. Then all nodes are
+        killed, and their stores must pass `assert_nothing_lost`. Finally they restart, and must agree
+        again. Nodes with volatile stores are not killed, and only the length of their logs is checked.
+
+        Args:
+            recorder: The recorder of the workload, which must have ended.
+            timeout: Seconds that the nodes may take to catch up.
+
+        Raises:
+            AcknowledgedCommandLost: A store lacks an acknowledged command.
+            ReplicasDiffer: Two replicas have different states.
+            VacuousRun: No fault has happened, random or scripted, or no command was acknowledged.
+            ProcessEnded: A node exited on its own, or did not recover.
+            StorageError: A store cannot be read after the kill.
+        """
+        __tracebackhide__ = True
+        require_fault(self._timeline, self.fault_runs)
+        await check_consistency(self, recorder.acknowledged, timeout)
 
     # Network and disk faults
 
@@ -308,8 +403,12 @@ class Cluster:
         for number, side in enumerate(sides):
             for other in sides[number + 1 :]:
                 for one, another in product(side, other):
-                    self.cut(one, another)
-                    self.cut(another, one)
+                    links = [(one.name, another.name), (another.name, one.name)]
+                    self._require_partitions().cut(links)
+        for side in sorted(sides, key=len)[:-1]:  # The largest side would only repeat it.
+            others = ", ".join(node.name for other in sides if other is not side for node in other)
+            for node in side:
+                self._timeline.lanes[node.name].fault("network", f"partitioned from {others}")
 
     def cut(self, source: ClusterNode, target: ClusterNode) -> None:
         """Block traffic from `source` to `target`, in that direction only.
@@ -321,6 +420,7 @@ class Cluster:
             ConfigError: The cluster is not instrumented, or this system lacks its loopback addresses.
         """
         self._require_partitions().cut([(source.name, target.name)])
+        self._timeline.lanes[source.name].fault("network", f"cannot send to {target.name}")
 
     def heal(self) -> None:
         """Remove all partitions and cuts. Traffic that was held back is delivered.
@@ -329,6 +429,8 @@ class Cluster:
             ConfigError: The cluster is not instrumented.
         """
         self._require_proxy().heal()
+        for lane in self._timeline.lanes.values():
+            lane.record("network", "", "network healed")
 
     def disk(self, node: ClusterNode) -> NodeDisk:
         """Return a handle for injecting faults into a node's disk.
@@ -341,7 +443,7 @@ class Cluster:
             raise ConfigError(
                 f"{node.name} keeps its store in memory, so it has no disk to inject faults into"
             )
-        return NodeDisk(node.data_dir)
+        return NodeDisk(node.data_dir, self._timeline.lanes[node.name])
 
     def _require_partitions(self) -> ProxyThread:
         if self._missing_sources:
@@ -400,9 +502,13 @@ class Cluster:
         """
 
         def read(node: ClusterNode) -> StoredLog:
-            url = node.settings.get("snapshots", {}).get("url")
+            config = node.read_config()
             return read_log(
-                node.storage, data_dir=node.data_dir, command_type=command_type, snapshots=url
+                config.storage.full_url() or node.storage,
+                data_dir=node.data_dir,
+                command_type=command_type,
+                snapshots=config.snapshots.url,
+                key_files=config.storage.key_files(),
             )
 
         logs = await asyncio.gather(*(asyncio.to_thread(read, node) for node in self.nodes))
@@ -428,8 +534,8 @@ class Cluster:
     async def __aenter__(self) -> Self:
         try:
             await self.start()
-        except BaseException:  # An interrupted test must not leave processes behind either.
-            await self._shut_down()
+        except BaseException as error:  # An interrupted test must leave no processes either.
+            await self._shut_down(error)
             raise
         return self
 
@@ -439,18 +545,25 @@ class Cluster:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        if error is not None:
+            for run in self.fault_runs:
+                error.add_note(str(run))
         try:
             # Add no note if the test is being aborted or already reports the divergence.
             needs_no_note = asyncio.CancelledError | KeyboardInterrupt | SystemExit | ReplicasDiffer
             if self.instrumented and error is not None and not isinstance(error, needs_no_note):
                 await note_difference(error, self.nodes)
         finally:
-            await self._shut_down()
+            await self._shut_down(error)
 
-    async def _shut_down(self) -> None:
+    async def _shut_down(self, error: BaseException | None) -> None:
+        for lane in self._timeline.lanes.values():
+            lane.go_down()  # This kill is no fault.
         await self.kill()
         if self._proxy is not None:
             self._proxy.close()
+        if isinstance(error, Exception):
+            await note_report(self._timeline, error)
 
 
 def _machine_per_node(machine: str | Sequence[str] | None, nodes: int) -> Sequence[str | None]:

@@ -5,12 +5,14 @@ import os
 import sys
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from mosaik._system.processes import Signals
+from mosaik.config import Config
 from mosaik.encoding.codec import to_json
 from mosaik.errors import ERROR_RESULTS, ConfigError
 from mosaik.primitives.ids import PeerId
@@ -21,13 +23,19 @@ from mosaik.testing.faults import (
     read_faults,
     write_faults,
 )
-from mosaik.testing.processes.process import Process, ProcessEvent
+from mosaik.testing.processes.process import Process, ProcessEnded, ProcessEvent
 from mosaik.testing.processes.results import ResultReader
+from mosaik.testing.report.masking import mask_for
+from mosaik.testing.report.timeline import Lane, Timeline, Track
 
 #: The default timeout for waits and requests, in seconds.
 DEFAULT_TIMEOUT: Final = 30.0
 #: The events that change whether a node is online, and the state after each.
 _ONLINE_EVENTS: Final = {"online": True, "offline": False}
+#: With either of these variables, coverage.py measures each new Python process.
+_COVERAGE_VARIABLES: Final = ("COVERAGE_PROCESS_CONFIG", "COVERAGE_PROCESS_START")
+#: Seconds for a node to save its coverage. One that hangs is killed without it.
+_COVERAGE_TIMEOUT: Final = 10.0
 
 
 class NodeResult(NamedTuple):
@@ -54,6 +62,7 @@ class ClusterNode:
         address: The address at which other nodes reach it.
         storage: The backend name or URL that it is configured with.
         settings: The sections of its configuration file, which is rewritten at each start.
+            `MOSAIK_CONFIG` and the settings in the environment do not reach the node.
         process: The underlying `Process`.
     """
 
@@ -67,6 +76,7 @@ class ClusterNode:
         python: Sequence[str] = (sys.executable,),
         environ: Mapping[str, str] | None = None,
         start_timeout: float = DEFAULT_TIMEOUT,
+        timeline: Timeline | None = None,
     ) -> None:
         self.name: Final = name
         self.data_dir: Final = directory / name
@@ -76,11 +86,27 @@ class ClusterNode:
         self._config_file = directory / f"{name}.toml"
         self._start_timeout = start_timeout
         self._peer: PeerId | None = None
+        self._is_paused = False
+        self._has_unsaved_coverage = False
         self._results = ResultReader()
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
         command += ["--events", "--control", "--parent", str(os.getpid())]
         log = directory / f"{name}.log"
-        self.process: Final = Process(command, log=log, environ=environ)
+        self.process: Final = Process(command, log=log, environ=environ, inherit_settings=False)
+        self._lane: Final = Lane(timeline or Timeline(directory), name, log, settings)
+        self.process.mask = lambda text: mask_for(settings)(text)  # noqa: PLW0108 - they may change
+        self.process.on_event = self._record_role
+        self.process.on_exit = lambda status: self._lane.go_down(f"exited with status {status}")
+
+    def _record_role(self, event: ProcessEvent) -> None:
+        if not self._lane.is_up:  # The event was in the pipe when the node was killed.
+            return
+        if self.leader_term is not None:
+            self._lane.record("role", "leader", f"leader in term {self.leader_term}")
+        elif self.is_online:
+            self._lane.record("role", "follower")
+        elif event["event"] == "offline":
+            self._lane.record("role", "offline")
 
     @property
     def peer(self) -> PeerId:
@@ -101,6 +127,14 @@ class ClusterNode:
         """Whether the process exists. A paused node counts as running."""
         return self.process.is_running
 
+    def read_config(self) -> Config:
+        """Return the configuration with which the node was last started.
+
+        Raises:
+            ConfigError: The node was never started, or a setting is invalid.
+        """
+        return Config.load(self._config_file, environ={})
+
     async def start(self, *, timeout: float | None = None) -> None:
         """Start the node and wait until it listens.
 
@@ -112,14 +146,31 @@ class ClusterNode:
                 includes the end of its log.
         """
         timeout = self._start_timeout if timeout is None else timeout
+        self._is_paused = False
         self._config_file.write_text(_to_toml(self.settings))
         await self.process.start()
+        self._lane.start()
         event = await self.process.wait_for_event("listening", timeout=timeout)
         self._peer = PeerId(event["peer"])
+        self._has_unsaved_coverage = any(name in os.environ for name in _COVERAGE_VARIABLES)
 
     async def kill(self) -> None:
         """Kill the node with SIGKILL, so that it flushes and closes nothing, and wait for it to exit."""
-        await self.process.kill()
+        try:
+            await self._save_coverage()
+        finally:
+            self._lane.go_down("killed")
+            await self.process.kill()
+
+    async def _save_coverage(self) -> None:
+        """Have the node write what coverage.py has measured, since a kill runs no exit handler.
+
+        A graceful stop would write it too, but would hide a store that buffers its writes.
+        """
+        if self._has_unsaved_coverage and not self._is_paused:
+            self._has_unsaved_coverage = False
+            with suppress(ProcessEnded):
+                await self.process.request("save_coverage", timeout=_COVERAGE_TIMEOUT)
 
     async def stop(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Stop the node gracefully with SIGTERM, and wait for it to exit.
@@ -130,6 +181,8 @@ class ClusterNode:
         Raises:
             ProcessEnded: The node did not exit in time and was killed.
         """
+        if self.is_running:
+            self._lane.fault("mark", "told to stop")
         await self.process.stop(timeout)
 
     async def restart(self) -> None:
@@ -157,10 +210,14 @@ class ClusterNode:
     def pause(self) -> None:
         """Pause the node with SIGSTOP. Its connections stay open, but it does not respond."""
         self.process.send_signal(Signals.SIGSTOP)
+        self._lane.fault("pause", "paused")
+        self._is_paused = True
 
     def resume(self) -> None:
         """Resume a paused node with SIGCONT."""
         self.process.send_signal(Signals.SIGCONT)
+        self._lane.record("pause", "", "resumed")
+        self._is_paused = False
 
     async def wait_for_event(
         self,
@@ -249,8 +306,9 @@ class ClusterNode:
 
         Returns:
             A mapping with `leader` (the leader's peer id), `is_leader`, `applied` (the
-            applied index), `log_position` (the term and index of the last entry) and
-            `machine_version` (the version in force).
+            applied index), `log_position` (the term and index of the last entry),
+            `machine_version` (the version in force) and `capabilities` (those of its store, or None
+            while that is not open).
         """
         status: Mapping[str, Any] = await self.process.request("status")
         return status
@@ -313,8 +371,13 @@ class NodeDisk:
     be active at once.
     """
 
-    def __init__(self, data_dir: Path) -> None:
+    def __init__(self, data_dir: Path, lane: Lane | None = None) -> None:
         self._data_dir = data_dir
+        self._lane = lane
+
+    def _record(self, track: Track, text: str) -> None:
+        if self._lane is not None:
+            self._lane.fault(track, text)
 
     @property
     def failed_syncs(self) -> int:
@@ -333,10 +396,12 @@ class NodeDisk:
         faults = read_faults(self._data_dir)
         until = max(faults.fail_until, self.failed_syncs) + times
         write_faults(self._data_dir, replace(faults, fail_until=until))
+        self._record("mark", "next sync fails" if times == 1 else f"next {times} syncs fail")
 
     def fill(self) -> None:
         """Make every commit fail with `StorageFull` until `heal` is called."""
         write_faults(self._data_dir, replace(read_faults(self._data_dir), full=True))
+        self._record("disk", "disk full")
 
     def slow_down(self, seconds: float) -> None:
         """Delay every commit until `heal` is called.
@@ -350,10 +415,13 @@ class NodeDisk:
         if not 0 <= seconds <= MAX_DELAY:
             raise ConfigError(f"the delay must be from 0 to {MAX_DELAY} s, not {seconds}")
         write_faults(self._data_dir, replace(read_faults(self._data_dir), delay=seconds))
+        self._record("disk", f"disk slowed by {seconds:.2g} s")
 
     def heal(self) -> None:
         """Remove all faults, including sync failures that are still pending."""
         write_faults(self._data_dir, DiskFaults())
+        if self._lane is not None:
+            self._lane.record("disk", "", "disk healed")
 
 
 def _to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final, TypeGuard
 
 from mosaik._system.processes import HAS_SIGTERM, Signals, send_signal, start_process
+from mosaik.config import without_settings
 from mosaik.errors import MosaikError
 
 #: An event reported by a process: its name under the key `event`, plus its own fields.
@@ -52,6 +53,7 @@ class Process:
         command: The program and its arguments.
         log: The file to which standard error, and output that is not an event, is appended.
         environ: Environment variables to set in addition to this process's.
+        inherit_settings: Pass on `MOSAIK_CONFIG` and the variables that hold mosaik's settings.
     """
 
     def __init__(
@@ -60,10 +62,12 @@ class Process:
         *,
         log: Path,
         environ: Mapping[str, str] | None = None,
+        inherit_settings: bool = True,
     ) -> None:
         self._command = list(command)
         self._log = log
         self._environ = dict(environ or {})
+        self._inherit_settings = inherit_settings
         self._child: asyncio.subprocess.Process | None = None
         self._reader: asyncio.Task[None] | None = None
         self._event_arrived = asyncio.Condition()
@@ -71,6 +75,12 @@ class Process:
         self._requests = itertools.count(1)
         self.events: list[ProcessEvent] = []
         """The events reported since the last `start`."""
+        self.on_event: Callable[[ProcessEvent], None] = lambda _: None
+        """Called with each event as it arrives."""
+        self.on_exit: Callable[[int], None] = lambda _: None
+        """Called with the exit status of each run."""
+        self.mask: Callable[[str], str] = lambda text: text
+        """Hides the secrets in what an error quotes of the log."""
 
     @property
     def is_running(self) -> bool:
@@ -102,10 +112,11 @@ class Process:
         self.events = []
         # The previous run may have used a different event loop.
         self._event_arrived = asyncio.Condition()
+        inherited = os.environ if self._inherit_settings else without_settings(os.environ)
         with self._log.open("ab") as log:
             self._child = await start_process(
                 self._command,
-                {**os.environ, **self._environ},
+                {**inherited, **self._environ},
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
@@ -128,8 +139,9 @@ class Process:
             else:
                 async with self._event_arrived:
                     self.events.append(event)
+                    self.on_event(event)
                     self._event_arrived.notify_all()
-        await child.wait()
+        self.on_exit(await child.wait())
         # A request that was written as the process died broke the pipe. Unless that error is
         # retrieved, asyncio reports it to the loop's exception handler.
         child.stdin.close()
@@ -267,11 +279,9 @@ class Process:
             self.send_signal(signum)
 
     def _make_error(self, description: str) -> ProcessEnded:
-        log_tail = (
-            self._log.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace")
-            if self._log.exists()
-            else ""
-        )
+        # A secret that is cut in two would not be recognized, so mask more than is shown.
+        end = self._log.read_bytes()[-2 * _LOG_TAIL_BYTES :] if self._log.exists() else b""
+        log_tail = self.mask(end.decode(errors="replace"))[-_LOG_TAIL_BYTES:]
         status = self._child.returncode if self._child else None
         return ProcessEnded(
             f"{' '.join(self._command)}: {description} (exit status {status}); last "

@@ -40,10 +40,14 @@ class BackendUnderTest:
     Attributes:
         template: The URL template.
         server: The server's command line, or an empty string.
+        encryption_key_file: Set it to the absolute path of a key to test encrypted stores. The kit
+            reads no configuration.
 
     Raises:
         ConfigError: There is a `server`, but it or the URL lacks `{port}`.
     """
+
+    encryption_key_file: str | None = None
 
     def __init__(self, url: str, *, server: str = "") -> None:
         if server and not ("{port}" in url and "{port}" in server):
@@ -81,7 +85,8 @@ class BackendUnderTest:
     def place(self, directory: Path) -> Place:
         """Return what a process needs to open the store for a directory."""
         url = self.url(directory)
-        return Place(url, str(directory), self.server, self._ports.get(directory, 0))
+        port = self._ports.get(directory, 0)
+        return Place(url, str(directory), self.server, port, self.encryption_key_file)
 
     @property
     def redacted_template(self) -> str:

@@ -34,7 +34,7 @@ class RemoteProcess(Process):
     def __init__(
         self, command: Sequence[str], *, log: Path, kill: Callable[[int, signal.Signals], None]
     ) -> None:
-        super().__init__(command, log=log)
+        super().__init__(command, log=log, inherit_settings=False)
         self._kill = kill
 
     def send_signal(self, signum: int) -> None:

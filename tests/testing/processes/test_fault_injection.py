@@ -27,6 +27,8 @@ from mosaik.testing import (
 )
 from mosaik.testing.checks import agreement
 from mosaik.testing.processes import proxy
+from mosaik.testing.processes.proxy import ProxyThread
+from tests.platforms import needs_linux
 
 FAST: dict[str, Any] = {
     "bootstrap_delay": 0.3,
@@ -331,15 +333,16 @@ async def test_waiting_on_unstarted_cluster_raises_not_running(tmp_path: Path) -
             await waiting
 
 
+@needs_linux("loopback addresses for a partition")
 def test_partition_with_one_side_isolates_it(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path)
     cut: list[tuple[str, str]] = []
 
-    def note(_: Cluster, source: ClusterNode, target: ClusterNode) -> None:
-        cut.append((source.name, target.name))
+    def note(_: ProxyThread, links: list[tuple[str, str]]) -> None:
+        cut.extend(links)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Cluster, "cut", note)
+        patch.setattr(ProxyThread, "cut", note)
         cluster.partition(cluster.nodes[:1])
     assert sorted(cut) == [
         ("node-1", "node-2"),

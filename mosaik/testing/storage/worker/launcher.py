@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 from mosaik._system.prctl import IS_LINUX, PARENT_DEATH_SIGNAL, PTRACER, prctl
 from mosaik._system.processes import Signals
 from mosaik._system.syncs import sync_directory
-from mosaik.config import Config
 from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.storage import Store, open_storage
@@ -44,6 +43,8 @@ class Place(NamedTuple):
     directory: str
     command: str = ""
     port: int = 0
+    #: The key that encrypts the store, if any.
+    key_file: str | None = None
 
 
 def allow_tracing() -> None:
@@ -62,14 +63,10 @@ def _is_listening(port: int) -> bool:
 
 
 class Launcher:
-    """Opens stores, and owns the servers that it started for them.
-
-    The stores are encrypted if ``MOSAIK_STORAGE__ENCRYPTION_KEY_FILE`` is set.
-    """
+    """Opens stores, and owns the servers that it started for them."""
 
     def __init__(self) -> None:
         self._servers: dict[Place, subprocess.Popen[bytes]] = {}
-        self._keys = read_keys(Config.load().storage.key_files())
 
     def prepare(self, place: Place) -> str | None:
         """Start the store's server unless it is running. Return the node's data directory, if any.
@@ -90,10 +87,11 @@ class Launcher:
         data_dir = self.prepare(place)
         server = self._servers.get(place)
         is_on_server = server is not None or data_dir is None
+        keys = read_keys([place.key_file] if place.key_file else [])
         started = time.monotonic()
         while True:
             try:
-                with using_keys(self._keys):
+                with using_keys(keys):
                     store = open_storage(place.url, peer=peer, data_dir=data_dir)
                     store.shared.fence()  # as a node does; a failure closes the store
                     return store

@@ -1,0 +1,14 @@
+"""The report as one HTML file, which loads nothing. The script in ``page.html`` draws it."""
+
+import json
+from importlib.resources import files
+
+from mosaik.testing.report.evidence import Evidence
+
+
+def format_page(evidence: Evidence, title: str) -> str:
+    """Return the page."""
+    data = json.dumps({"title": title, **evidence._asdict()}, separators=(",", ":"))
+    template = files("mosaik.testing.report").joinpath("page.html").read_text(encoding="utf-8")
+    # A recorded value may contain "</script>".
+    return template.replace("EVIDENCE", data.replace("<", "\\u003c"))
