@@ -3,12 +3,13 @@
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from mosaik.storage import open_storage
 from mosaik.storage.adapter import size
-from mosaik.storage.backends.sql.size import estimate_log_size
+from mosaik.storage.backends.sql.size import SizeEstimate, estimate_log_size
 from mosaik.storage.framework import file_sizes
 from tests.storage.adapter.stores import DictStore, NeverSyncs
 from tests.storage.support import PEER, entries, identity
@@ -44,6 +45,17 @@ def test_estimate_of_an_even_log_is_exact_after_few_reads(rows: int) -> None:
 
     assert estimate_log_size(lengths_from, 16, 1 << 62) == 70 * rows
     assert len(reads) <= 7
+
+
+def test_estimate_of_many_logs_measures_a_few_at_a_time() -> None:
+    sizes = {bytes([number]): 10 for number in range(80)}
+    estimate, size_of = SizeEstimate(), Mock(side_effect=sizes.get)
+    assert estimate.update([*sizes], size_of) == 800
+    assert size_of.call_count == 8
+    del sizes[b"\0"]
+    sizes[b"\1"] = 1000
+    totals = [estimate.update([*sizes], size_of) for _ in range(10)]
+    assert totals[-1] == sum(sizes.values())
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""The size of a log on a server, from a bounded number of rows.
+"""The size of a store on a server, from a bounded number of rows.
 
 The server knows only the size of a table, which many stores share. A sum over all rows would hold up the
-store's one connection, and with a long log run into its timeout.
+store's one connection, and with a long log run into its timeout. Likewise, a call reads only a few logs.
 """
 
 from collections.abc import Callable, Sequence
@@ -9,6 +9,24 @@ from typing import Final
 
 #: A long log is sampled at about this many places.
 _SAMPLES: Final = 4
+_LOGS_PER_CALL: Final = 8
+
+
+class SizeEstimate:
+    """The sum of the sizes of a store's logs, which are measured in turn."""
+
+    def __init__(self) -> None:
+        #: The oldest measurement comes first.
+        self._sizes: dict[bytes, int] = {}
+
+    def update(self, logs: Sequence[bytes], size_of: Callable[[bytes], int]) -> int:
+        """Measure a few logs, and return the sum. A log that was never measured counts with the mean."""
+        present = {*logs}
+        self._sizes = sizes = {log: size for log, size in self._sizes.items() if log in present}
+        for log in [*(each for each in logs if each not in sizes), *sizes][:_LOGS_PER_CALL]:
+            sizes.pop(log, None)
+            sizes[log] = size_of(log)
+        return sum(sizes.values()) * len(logs) // max(len(sizes), 1)
 
 
 def estimate_log_size(
