@@ -23,6 +23,7 @@ from mosaik.cli.reload import ask_node
 from tests.blocking.support import until
 from tests.docs.pages import DOCS
 from tests.platforms import needs_linux, needs_posix
+from tests.storage.stores import require
 
 pytestmark = needs_posix("signals")
 
@@ -543,3 +544,28 @@ def test_reload_without_a_command_lets_tasks_import_files_that_nothing_has_impor
     assert service.reload() == 0
     subprocess.run([sys.executable, "-c", BEGIN], cwd=service.root, check=True)
     until((service.root / "imported").exists, TIMEOUT)
+
+
+@pytest.mark.slow
+def test_deploy_with_a_new_move_from_is_refused_until_a_restart(
+    service: Service, capsys: pytest.CaptureFixture[str]
+) -> None:
+    require("lmdb")
+    config = service.root / "mosaik.toml"
+    config.write_text(SOLE)
+    (service.root / "handle").touch()
+    service.start(*WITH_SERVER)
+    assert service.becomes_ready()
+    moving = 'url = "lmdb"\nmove_from = "sqlite"\n[storage.options]\nmap_size = "1GiB"'
+    config.write_text(SOLE.replace('url = "sqlite"', moving))
+    (service.root / "shop.py").write_text(SHOP + "# 2\n")
+    assert service.reload() == 1
+    assert re.search("serves on.*move_from.*restart", capsys.readouterr().err)
+    service.stop()
+
+    service.start(*WITH_SERVER)
+    assert service.becomes_ready()
+    assert not (service.root / "data" / "sqlite.db").exists()
+    (service.root / "shop.py").write_text(SHOP + "# 3\n")
+    assert service.reload() == 0
+    service.stop()

@@ -126,7 +126,7 @@ def run_host(
             witness_files=witness_files,
         )
         environ = os.environ | describe_node(config_file, arguments, witness_files)
-        supervisor = _Supervisor(launch, requests, grace)
+        supervisor = _Supervisor(launch, requests, grace, config.storage.move_from)
         status = asyncio.run(supervisor.run(command, environ))
     if supervisor.fatal_signal is not None:
         # A shell ends a script only if Ctrl-C has killed its child, and systemd counts 143 as a failure.
@@ -173,7 +173,10 @@ def _logged(reason: str) -> str:
 
 
 class _Supervisor:
-    def __init__(self, launch: Launch, reloads: Reloads, task_grace_period: float) -> None:
+    def __init__(
+        self, launch: Launch, reloads: Reloads, task_grace_period: float, move_from: str | None
+    ) -> None:
+        self._move_from: Final = move_from
         self._member_stop_timeout: Final = _STOP_TIMEOUT + task_grace_period
         self._launch: Final = launch
         self._command: Command
@@ -375,6 +378,8 @@ class _Supervisor:
 
     async def _start_successor(self) -> MemberProcess | str:
         """Return a waiting member with the new code, or the reason why not, which has been logged."""
+        if await run_in_thread(self._is_move_requested):
+            return _logged("[storage] move_from has changed; restart `mosaik node` to move the log")
         try:
             successor = self._start_member(replace(self._launch, is_successor=True))
         except OSError as error:
@@ -391,6 +396,14 @@ class _Supervisor:
         await successor.kill()
         self._children.remove(successor)
         return reason
+
+    def _is_move_requested(self) -> bool:
+        """Return True if the file asks for a new move. A successor would apply its options to the old URL."""
+        try:
+            config = Config.load(self._launch.config_file, arguments=self._launch.arguments)
+        except ConfigError:  # The successor reports it, unless its release knows more settings.
+            return False
+        return config.storage.move_from not in (None, "", self._move_from)
 
     async def _reap(self) -> None:
         while True:
