@@ -392,7 +392,7 @@ class Network:
             identity = await self._when_free(predecessor, lambda: self._load_identity(undo))
             undo.callback(BackgroundPauses().stop)
             monitoring = await self._when_free(predecessor, lambda: self._start_monitoring(undo))
-            await self._when_free(predecessor, lambda: self._move_store(identity.peer))
+            await self._when_free(predecessor, lambda: self._move_store(identity))
             etcd = await self._when_free(predecessor, lambda: self._start_etcd(undo))
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
@@ -462,8 +462,9 @@ class Network:
         undo.push_async_callback(server.close)
         return server.address
 
-    async def _move_store(self, peer: PeerId) -> None:
-        if not (source := self.config.storage.move_from):
+    async def _move_store(self, identity: Identity) -> None:
+        # A client may share the members' settings. With a new identity, it has no log to move.
+        if not (source := self.config.storage.move_from) or not identity.durable:
             return
         if (target := self.storage_url) is None or self._directory is None:
             raise ConfigError(
@@ -473,7 +474,7 @@ class Network:
         await run_in_thread(import_module, "mosaik.admin.move")
         from mosaik.admin.move import StoreMove
 
-        move = StoreMove(source, target, self._directory, peer, self._encryption_keys)
+        move = StoreMove(source, target, self._directory, identity.peer, self._encryption_keys)
         with self._monitoring_app.moving_store() if self._monitoring_app else nullcontext():
             await move.run_in_thread()
 

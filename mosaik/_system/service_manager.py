@@ -12,7 +12,7 @@ import os
 import socket
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import count
 from threading import Event, Thread
 from typing import Final
@@ -32,16 +32,15 @@ _STDERR: Final = 2
 class _ServiceManager:
     """The manager that has started this process."""
 
-    def __init__(self) -> None:
-        self._address = ""
+    def __init__(self, address: str = "") -> None:
+        self._address = address
         self._has_started = Event()
         self._is_stopping = False
 
     @contextmanager
     def attached(self) -> Generator[None]:
         """Take ``NOTIFY_SOCKET`` away from child processes, and extend the timeout until `ready`."""
-        address = os.environ.pop("NOTIFY_SOCKET", "")
-        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._address = os.environ.pop("NOTIFY_SOCKET", "")
         self._is_stopping = False
         self._has_started = self._extend_timeout("start")
         try:
@@ -89,11 +88,19 @@ class _ServiceManager:
             # A manager that hears nothing reports a timeout.
             with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
                 sender.settimeout(_SEND_TIMEOUT)
-                sender.connect(address)
+                sender.connect("\0" + address[1:] if address.startswith("@") else address)
                 sender.send(message.encode())
 
 
 service_manager: Final = _ServiceManager()
+
+
+def extending_application_timeout(activity: str) -> AbstractContextManager[None]:
+    """Extend the timeout of an application that embeds a node. It keeps its variable, and reports readiness.
+
+    Under ``mosaik node`` this does nothing, because `service_manager` has taken the variable.
+    """
+    return _ServiceManager(os.environ.get("NOTIFY_SOCKET", "")).extending_timeout(activity)
 
 
 def _warn_of_wait(activity: str, seconds: float) -> None:

@@ -25,9 +25,11 @@ Between two attempts, anything may have happened: an operator's tools, a release
 or a URL that now leads elsewhere. So the record alone never justifies a deletion:
 
 - Logs in the *target* are dropped only if it has the id of the store that this move found empty, and
-  the source has just been found current. A node that had used the target would have told the manifest.
+  the source has just been found current. A node that had used the target would have told the manifest,
+  but that may be from a backup. So no log in the target may be ahead of the source's either.
 - The *source* is deleted only if the target has just been opened and found current, and the source still
-  has the recorded id and logs. The exception is what an interrupted deletion has left.
+  has the recorded id and logs. The exception is what an interrupted deletion has left. The source stays
+  if the target does not sync, since a power cut could then take the whole copy.
 
 A target that is the source under another name is not empty, so nothing is recorded or deleted.
 """
@@ -46,6 +48,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from mosaik._system.service_manager import extending_application_timeout
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik.admin.copy import copy_logs, prepare_target, read_headers, verify_and_activate
 from mosaik.admin.node_store import node_store_url
@@ -62,15 +65,18 @@ from mosaik.errors import (
 )
 from mosaik.primitives.encryption import Keys, using_keys
 from mosaik.storage.backup.format import intact_header
+from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, MoveRecord
 from mosaik.storage.data_dir.store_check import StoreCheck, moved_away_error
 from mosaik.storage.framework.deletion import NO_STORE
 from mosaik.storage.framework.pool import Store
+from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 from mosaik.storage.location import same_location, shown_location
 from mosaik.storage.registry import (
     deleting_storage,
     examine_storage,
     locate_storage,
+    normal_url,
     open_storage,
     owner_of_storage,
     probe_storage,
@@ -81,6 +87,10 @@ _logger = logging.getLogger("mosaik.admin")
 
 #: Seconds between two log lines about the progress.
 _REPORT_INTERVAL: Final = 5.0
+
+
+class _TargetIsAhead(UnexpectedStore):
+    """The source is stale, so going back to it is no remedy."""
 
 
 class StoreMove:
@@ -109,7 +119,7 @@ class StoreMove:
 
     def run(self) -> None:
         """Begin, repeat or finish the move, if there is anything to move. Blocks."""
-        with using_keys(self._keys):
+        with using_keys(self._keys), extending_application_timeout("move"):
             record = self._manifest.move()
             if record is not None and record.phase != "copying":
                 self._resume(record)
@@ -130,6 +140,7 @@ class StoreMove:
         in_target = self._entries_at(self._locate(self._target))
         # This comes first, because even the source's plugin may be gone by now.
         if all(each.reset or each in in_target for each in self._manifest.entries()):
+            self._warn_if_source_is_target()
             return False
         try:
             source = self._locate(self._source)
@@ -138,7 +149,9 @@ class StoreMove:
             raise
         if not self._entries_at(source):
             return False
-        if in_target or self._is_target_occupied():
+        with self._naming_the_way_back():
+            is_occupied = bool(in_target) or self._is_target_occupied()
+        if is_occupied:
             warn(
                 f"move_from moves and deletes nothing, because {self._show(self._target)} already "
                 "holds logs"
@@ -146,7 +159,17 @@ class StoreMove:
             return False
         return True
 
+    def _warn_if_source_is_target(self) -> None:
+        urls = (normal_url(self._named(each)) for each in (self._source, self._target))
+        source, target = (each.text(password=True) for each in urls)
+        if same_location(source, target) or self._is_at(target, source):
+            warn(
+                f"nothing is moved, because url and move_from both name {self._show(target)}. If the "
+                "file has another url, MOSAIK_STORAGE__URL or --storage overrides it"
+            )
+
     def _is_target_occupied(self) -> bool:
+        self._require_place()  # No other engine may open the source's files.
         try:
             target = self._open(self._target)
         except StorageUnavailable:  # Usually there is none yet. `_claim` has the last word.
@@ -163,7 +186,6 @@ class StoreMove:
             self._require_current(source, location)
             source.shared.fence()
             headers = read_headers(source)
-            self._require_place()
             with self._create_target() as target:
                 record = self._claim(source, target)
                 _logger.info("moving the logs from %s to %s", source.shared.url, target.shared.url)
@@ -212,13 +234,17 @@ class StoreMove:
             missing = probe.missing if probe.dangling else f"{target.parent} does not exist"
             raise StorageUnavailable(f"{missing}; mount the volume, or create the directory")
         if source is not None and target.is_relative_to(source):
-            raise ConfigError(f"{target} is inside the old store; choose a path outside {source}")
+            raise ConfigError(
+                f"{target} is inside the old store; choose a path outside {source}, or remove "
+                "move_from if url already holds the logs"
+            )
 
     def _claim(self, source: Store, target: Store) -> MoveRecord:
         """Make sure that the target is another store and empty, and record that."""
         if _id_of(target) == _id_of(source):
             raise ConfigError("url and move_from name the same store; remove move_from")
         if self._is_claimed(target):
+            self._require_not_ahead(source, target)
             for identity in target.logs():
                 target.log(identity).delete()
         prepare_target(target, source.logs())
@@ -231,6 +257,21 @@ class StoreMove:
         )
         self._manifest.put_move(record)
         return record
+
+    def _require_not_ahead(self, source: Store, target: Store) -> None:
+        """Refuse to drop a log that the target has gained or advanced since an earlier attempt."""
+        in_source = {each.group: _progress_of(source, each) for each in source.logs()}
+        for each in target.logs():
+            if target.shared.catalog.get(each.group).hard_state.is_unfinished_copy:
+                continue
+            if _progress_of(target, each) > in_source.get(each.group, ()):
+                found = f"{target.shared.url} has a newer log of group {short(each.group)}"
+                raise _TargetIsAhead(
+                    f"{found} than {source.shared.url}, as when the data directory was restored from "
+                    "a backup. Nothing was moved. To continue with the newer logs, delete "
+                    f"{self._manifest.move_path} and start again",
+                    found=found,
+                )
 
     def _is_claimed(self, target: Store) -> bool:
         """Return True if the target holds only what an uncommitted attempt at this move has put there."""
@@ -246,10 +287,10 @@ class StoreMove:
         if self._entries_at(record.source) and not self._switch(record, source, target):
             return
         try:
-            if self._is_target_intact(record, target):
-                self._delete_source(record, source)
+            if reason := self._doubt_about_target(record, target):
+                self._keep_source(record, reason)
             else:
-                self._keep_source(record, "the new store was replaced since")
+                self._delete_source(record, source)
         except MosaikError as error:
             if source == self._target:  # The move back needs its place.
                 raise
@@ -270,11 +311,13 @@ class StoreMove:
             self._record_logs(new, record.source, record.target)
         return True
 
-    def _is_target_intact(self, record: MoveRecord, url: str) -> bool:
-        """Return True if it is the store that the move has filled. Raise if it is missing or stale."""
+    def _doubt_about_target(self, record: MoveRecord, url: str) -> str:
+        """Return why the target must not be the only copy, or "". Raise if it is missing or stale."""
         with self._open(url) as target:
             self._require_logs(target, record.target)
-            return _id_of(target) == record.target_id
+            if _id_of(target) != record.target_id:
+                return "the new store was replaced since"
+            return "" if _is_synced(target) else "the new store may lose the copy in a power cut"
 
     def _record_logs(self, store: Store, old: str, new: str) -> None:
         """Rewrite the entries with the location ``old`` from the logs of the store at ``new``."""
@@ -295,10 +338,19 @@ class StoreMove:
                     return
             self._manifest.put_move(replace(record, phase="deleting"))
             with deleting_storage(url, data_dir=self._data_dir) as deletion:
+                if needed := next(filter(self._is_needed, deletion.files), None):
+                    self._keep_source(record, f"that would delete {needed}, which the node uses")
+                    return
                 deletion.run()
         self._manifest.remove_move()
         names = map(shown_location, (record.target, record.source))
         _logger.info("moved the logs to %s, and deleted %s", *names)
+
+    def _is_needed(self, path: Path) -> bool:
+        """Return True if a path holds the data directory or a snapshot. A plugin may claim every file."""
+        snapshot = f"*-{self._peer[:8].hex()}-*"
+        has_snapshot = path.match(snapshot) or any(path.rglob(snapshot))
+        return has_snapshot or self._data_dir.resolve().is_relative_to(path)
 
     def _delete_remnant(self, url: str) -> bool:
         """Complete an interrupted deletion. Return False if there is a whole store."""
@@ -355,6 +407,8 @@ class StoreMove:
     def _naming_the_way_back(self) -> Generator[None]:
         try:
             yield
+        except _TargetIsAhead:
+            raise
         except MosaikError as error:
             room = ", and remove a partial copy with `mosaik storage delete`"
             error.args = (
@@ -383,6 +437,17 @@ class StoreMove:
 def _id_of(store: Store) -> str:
     """Return the id of the store itself. Unlike the store ids of its logs, a copy does not inherit it."""
     return store.shared.metadata.store.hex()
+
+
+def _is_synced(store: Store) -> bool:
+    """Return True if a store's syncs count. On macOS, a plain one is the most that a plugin can declare."""
+    lacking = WITH_PLAIN_SYNC - store.describe().capabilities
+    return Capability.POWER_SAFE not in lacking and not store.shared.sync_failure.is_untrusted
+
+
+def _progress_of(store: Store, identity: LogIdentity) -> tuple[int, ...]:
+    log = store.log(identity)
+    return log.hard_state.incarnation, log.hard_state.term, log.last_id.term, log.last_id.index
 
 
 def _digest_of(store: Store) -> str:

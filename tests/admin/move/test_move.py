@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -14,9 +15,10 @@ import pytest
 from msgspec.structs import replace
 
 from examples.journal import Journal
-from mosaik import EncryptionKey, GroupTerminated
+from mosaik import EncryptionKey, GroupTerminated, Network
 from mosaik.admin.copy import copy_logs, copy_store, require_equal
-from mosaik.admin.move import StoreMove
+from mosaik.admin.move import StoreMove, _is_synced
+from mosaik.config import Config, StorageSection
 from mosaik.errors import (
     ConfigError,
     MosaikError,
@@ -28,8 +30,12 @@ from mosaik.errors import (
 from mosaik.storage import Batch
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
-from tests.admin.move.nodes import interrupt, network_of, printed_source, start
+from mosaik.storage.guarantees import WITH_PLAIN_SYNC, WITHOUT_SYNC
+from mosaik.storage.registry import load_plugin
+from mosaik.transport.identity import KEY_NAME, read_key_file
+from tests.admin.move.nodes import JOURNAL, interrupt, network_of, printed_source, start
 from tests.planting import Change, edits, returns, skips
+from tests.platforms import needs_posix
 from tests.storage.durability.restarts import refusal
 from tests.storage.stores import require, url_of
 
@@ -100,6 +106,39 @@ def test_new_node_ignores_source_and_needs_url(tmp_path: Path) -> None:
     assert "hunter2" not in repr(network_of(tmp_path, "sqlite", source).config)
     with pytest.raises(ConfigError, match="move_from needs"):
         start(tmp_path, None, "sqlite")
+
+
+async def test_client_with_settings_of_members_starts() -> None:
+    config = Config(storage=StorageSection(url="lmdb", move_from="sqlite"))
+    async with Network("test", config=config) as network:
+        assert not network.durable
+
+
+def test_source_that_is_the_target_is_warned_of(
+    node: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    for source in ("lmdb", url_of("lmdb", node), "sqlite"):
+        start(node, "lmdb://?map_size=1GiB", source, groups=0)
+    assert caplog.text.count("MOSAIK_STORAGE__URL") == 2
+
+
+def test_other_backend_at_path_of_source_is_not_called_corrupt(node: Path) -> None:
+    require("rocksdb")
+    with pytest.raises(ConfigError, match="choose a path outside"):
+        start(node, url_of("lmdb", node).replace("lmdb:", "rocksdb:"), "lmdb")
+
+
+@needs_posix("Unix sockets")
+def test_embedded_move_extends_timeout_of_systemd(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(node.parent)  # The path of a socket must be short.
+    monkeypatch.setenv("NOTIFY_SOCKET", "notify")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("notify")
+        manager.settimeout(60)
+        start(node, "sqlite", "lmdb", groups=0)
+        assert manager.recv(100).startswith(b"EXTEND_TIMEOUT_USEC=")
 
 
 @pytest.mark.slow
@@ -265,6 +304,37 @@ def source_stays_while_target_is_missing(node: Path) -> None:
     assert start(node, "lmdb") == [2, 2]
 
 
+def source_stays_if_target_does_not_sync(node: Path) -> None:
+    if WITH_PLAIN_SYNC == WITHOUT_SYNC:
+        pytest.skip("no plugin is power-safe on this system")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Journal, "capabilities", WITHOUT_SYNC)
+        assert start(node, JOURNAL, "lmdb") == [2, 2]
+    assert (node / "lmdb").exists()
+
+
+def target_is_not_overwritten_from_restored_directory(node: Path) -> None:
+    target = url_of("sqlite", node.parent)
+    interrupt("verify_and_activate", node, target, "lmdb")
+    backup = Path(shutil.copytree(node, node.with_name("backup")))
+    assert start(node, target, "lmdb") == [2, 2]
+    with pytest.raises(UnexpectedStore, match=r"newer log.*start again$"):
+        start(backup, target, "lmdb")
+    Manifest(backup).move_path.unlink()
+    assert start(backup, target, "lmdb") == [3, 3]
+
+
+def snapshots_in_directory_of_source_stay(node: Path) -> None:
+    peer = read_key_file(node / KEY_NAME).peer
+    snapshot = node / "lmdb" / "snapshots" / f"{'0' * 16}-{peer[:8].hex()}-1"
+    snapshot.parent.mkdir()
+    snapshot.touch()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(load_plugin("lmdb"), "files", ("*",))  # The default of a plugin.
+        assert start(node, "sqlite", "lmdb") == [2, 2]
+    assert snapshot.exists()
+
+
 def source_stays_if_copy_differs(node: Path) -> None:
     with pytest.MonkeyPatch.context() as patch, suppress(MosaikError):
         patch.setattr("mosaik.admin.copy.complete_log", Mock())
@@ -294,7 +364,10 @@ RULES: dict[Callable[[Path], None], Change] = {
     changed_source_is_not_deleted: edits(
         StoreMove._delete_source, _DIFFERS.format("source"), "False"
     ),
-    source_stays_while_target_is_missing: returns(StoreMove._is_target_intact, True),
+    source_stays_while_target_is_missing: returns(StoreMove._doubt_about_target, ""),
+    source_stays_if_target_does_not_sync: returns(_is_synced, True),
+    target_is_not_overwritten_from_restored_directory: skips(StoreMove._require_not_ahead),
+    snapshots_in_directory_of_source_stay: returns(StoreMove._is_needed, False),
     source_stays_if_copy_differs: skips(require_equal),
 }
 
