@@ -86,7 +86,7 @@ class BackendUnderTest:
         """Return what a process needs to open the store for a directory."""
         url = self.url(directory)
         port = self._ports.get(directory, 0)
-        return Place(url, str(directory), self.server, port, self.encryption_key_file)
+        return Place(url, str(directory), self.server, port, self.encryption_key_file or "")
 
     @property
     def redacted_template(self) -> str:

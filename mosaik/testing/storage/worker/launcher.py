@@ -43,8 +43,8 @@ class Place(NamedTuple):
     directory: str
     command: str = ""
     port: int = 0
-    #: The key that encrypts the store, if any.
-    key_file: str | None = None
+    #: The key that encrypts the store, or an empty string.
+    key_file: str = ""
 
 
 def allow_tracing() -> None:
