@@ -126,10 +126,10 @@ def _advice(
             "A store does not hold what was written to it. When write() returns, the whole batch "
             f"must be stored, even if close() is never called. {kit}"
         )
-    elif type(causes[0]) is AssertionError and not logged and _has_changed_leader(timeline):
+    elif _is_wrong_result(causes[0]) and not logged and _has_changed_leader(timeline):
         yield (
-            "If results go back after a restart or a new leader, while the entries go on, look for "
-            "state outside the machine's attributes. Such state is neither replicated nor compared."
+            "If the machine forgets commands after a restart or a new leader, look for state outside "
+            "the machine's attributes, such as a global. It is neither replicated nor compared."
         )
     if MAX_KEPT in {len(timeline.events), len(timeline.calls)}:
         yield f"The timeline has only the last {MAX_KEPT:,} events and calls."
@@ -140,6 +140,11 @@ def _kit_argument(store: str) -> str:
     if "node-1" in store:
         return shlex.quote(store.replace("node-1", "{name}"))
     return shlex.quote(store.replace("://?", "://{dir}/store?"))
+
+
+def _is_wrong_result(error: BaseException) -> bool:
+    """Return True for the failure of a test's own `assert` or `pytest.raises`."""
+    return type(error) is AssertionError or str(error).startswith("DID NOT RAISE")
 
 
 def _has_changed_leader(timeline: Timeline) -> bool:

@@ -81,6 +81,16 @@ def test_report_keeps_only_the_users_frames(idle: Cluster, logged: str) -> None:
     assert "not_the_users" not in text
 
 
+def test_missing_rejection_after_a_new_leader_suggests_unreplicated_state(idle: Cluster) -> None:
+    with pytest.raises(pytest.fail.Exception) as missing, pytest.raises(KeyError):
+        pass
+    idle.nodes[0]._lane.record("role", "leader", "leader in term 1")
+    assert "state outside" not in report(idle, error=missing.value)
+    idle.nodes[1]._lane.record("role", "leader", "leader in term 2")
+    assert "state outside" in report(idle, error=missing.value)
+    assert "state outside" not in report(idle, error=pytest.fail.Exception("Timeout"))
+
+
 async def test_report_and_page_and_log_tail_mask_secrets(idle: Cluster) -> None:
     idle.nodes[0].settings["storage"]["options"] = {"key": "op-tion"}
     secrets = "pass-word to-ken op-tion other://bob:un-known@host"
