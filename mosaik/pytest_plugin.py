@@ -206,8 +206,10 @@ def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) ->
             f"@pytest.mark.mosaik has no argument {unknown[0]}; valid arguments: {names}"
         )
     machine, nodes = arguments.get("machine"), arguments.get("nodes", 1)
-    if not isinstance(machine, str | None):
-        name = f"{getattr(machine, '__module__', 'module')}:{getattr(machine, '__name__', 'name')}"
+    machines: Any = machine if type(machine) in (list, tuple) else [machine]
+    if objects := [each for each in machines if not isinstance(each, str | None)]:
+        factory = objects[0] if hasattr(objects[0], "__name__") else objects[0].__class__
+        name = f"{factory.__module__}:{factory.__name__}"
         raise pytest.UsageError(
             "@pytest.mark.mosaik(machine=...) takes an import path because each node is "
             f"a separate process; use {name!r}"

@@ -124,6 +124,17 @@ def test_invalid_marker_argument_is_reported_with_remedy(
     assert remedy in run(tmp_path, text).stdout
 
 
+@pytest.mark.mosaik(machine=object())
+def test_instance_as_machine_is_refused_with_its_class(request: pytest.FixtureRequest) -> None:
+    with pytest.raises(pytest.UsageError, match="use 'builtins:object'"):
+        request.getfixturevalue("cluster")
+
+
+@pytest.mark.mosaik(nodes=2, machine=["old:Bank", "new:Bank"])
+def test_list_of_machines_in_marker_gives_each_node_its_own(cluster: Cluster) -> None:
+    assert [node.settings["group"]["machine"] for node in cluster] == ["old:Bank", "new:Bank"]
+
+
 @pytest.mark.mosaik(nodes=1, wrapper=[sys.executable, "-c", "input()"], start_timeout=0.01)
 @pytest.mark.real_time
 async def test_start_timeout_of_marker_limits_starts_and_restarts(cluster: Cluster) -> None:
