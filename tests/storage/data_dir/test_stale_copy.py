@@ -61,8 +61,9 @@ async def test_unused_store_is_refused_after_one_acknowledgement(
 async def test_write_that_cannot_be_recorded_is_not_acknowledged(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader, follower, follower.storage = await stopped_follower(members)
-    await run_in_thread(copy_store, "sqlite", follower.storage, data_dir=follower.directory)
+    leader, follower, copy = await stopped_follower(members)
+    follower.storage = copy
+    await run_in_thread(copy_store, "sqlite", copy, data_dir=follower.directory)
     await follower.start()
     with monkeypatch.context() as patch:
         patch.setattr(Manifest, "put", put := Mock(side_effect=StorageFull("the disk is full")))
