@@ -1,12 +1,14 @@
 """The pytest plugin, which provides the `cluster` fixture and the `mosaik` marker.
 
 pytest loads this module in every project that has mosaik installed. It therefore imports the rest
-of mosaik only when a test requests the fixture.
+of mosaik only when a test requests the fixture. Its hook wrappers have the old style, because
+such a project's pluggy may be older than 1.1.
 """
 
 from __future__ import annotations
 
 import inspect
+import secrets
 import shlex
 import sys
 from collections.abc import Collection, Generator, Iterable, Mapping
@@ -16,6 +18,8 @@ import pytest
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from pluggy import Result
 
     from mosaik.testing.processes.cluster import Cluster
 
@@ -66,17 +70,16 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> Generator[None, object, object]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> Generator[None, object, None]:
     """Run a test once for each named store, unless its own parameters choose the store."""
     uses_cluster = metafunc.config.stash[_USES_CLUSTER] = "_mosaik_storage" in metafunc.fixturenames
-    result = yield
+    yield
     # pytest has no public view of the parameters that markers, fixtures and other hooks have added.
     if uses_cluster and not any(map(_stores_of_call, metafunc._calls)):  # pyright: ignore[reportPrivateUsage]
         stores = _stores_of_test(metafunc.definition)
         if stores:
             metafunc.parametrize("_mosaik_storage", stores, indirect=True)
-    return result
 
 
 def pytest_make_parametrize_id(config: pytest.Config, val: object) -> str | None:
@@ -146,7 +149,8 @@ def cluster(
 
     A list as the marker's `storage` runs the test once for each store, and `--mosaik-storage`
     replaces the marker's stores. A store that is this fixture's parameter comes before both. The
-    first start fails unless every node opens that store.
+    first start fails unless every node opens that store. `{name}` in its URL becomes an identifier
+    that no other node or test has.
 
     The nodes can import the same modules as the test: those next to the test or its top-level
     package, in the project root, and on pytest's `pythonpath`. The test fails if it leaves a node
@@ -173,7 +177,9 @@ def cluster(
             )
         consensus |= marker.kwargs.get("consensus", {})
         arguments |= {name: value for name, value in marker.kwargs.items() if name != "consensus"}
-    arguments["storage"] = _mosaik_storage
+    arguments["storage"] = _mosaik_storage.replace(
+        "{name}", f"test-{secrets.token_hex(4)}-{{node}}"
+    )
     _validate_arguments(arguments, inspect.signature(CheckedCluster).parameters)
     directory = arguments.pop("directory", tmp_path / "cluster")
     # Like pytest, add the directory above the top-level package. Adding the package directory
@@ -225,17 +231,22 @@ def _validate_arguments(arguments: Mapping[str, Any], known: Collection[str]) ->
         )
 
 
-@pytest.hookimpl(wrapper=True, tryfirst=True, specname="pytest_runtest_makereport")
-def pytest_explain_failure(
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+) -> Generator[None, Result[pytest.TestReport], None]:
     """Add to a failure the report of each cluster that has run during the test."""
-    report = yield
     if "mosaik.testing.report.failure" not in sys.modules:  # There has been no cluster.
-        return report
+        yield
+        return
     from mosaik.testing.report.failure import report_failure
     from mosaik.testing.report.timeline import forget_stopped, recent
 
+    with pytest.MonkeyPatch.context() as patch:
+        # The source of the functions that waited for a node would bury the report.
+        if recent and item.config.getoption("tbstyle", None) == "auto":
+            patch.setattr(item.config.option, "tbstyle", "short")
+        report = (yield).get_result()
     if report.failed and call.excinfo is not None:
         item.stash[_HAS_FAILED] = True
         for timeline in recent:
@@ -245,7 +256,6 @@ def pytest_explain_failure(
             _add_section(report, "mosaik faults", _how_to_repeat(item, instance.seed))
     if call.when == "teardown":
         forget_stopped()
-    return report
 
 
 def _add_section(report: pytest.TestReport, title: str, text: str) -> None:
@@ -261,11 +271,20 @@ def _how_to_repeat(test: pytest.Item, seed: int) -> str:
 
     start = test.config.invocation_params.dir
     path = test.path.relative_to(start) if test.path.is_relative_to(start) else test.path
-    name = test.nodeid.partition("::")[2]
+    # xdist may append a group to the node id, which then selects nothing.
+    name = "::".join(
+        it.name for it in test.listchain() if isinstance(it, pytest.Class | pytest.Item)
+    )
     command = ["pytest", f"{path}::{name}", f"--mosaik-seed={seed}"]
     stores: list[str] = test.config.getoption("mosaik_storage") or []
     command += [f"--mosaik-storage={mask_url(store)}" for store in stores]
+    is_masked = any(mask_url(store) != store for store in stores)
+    remark = (
+        "\nIn --mosaik-storage, but not in the test's id, restore what is masked."
+        if is_masked
+        else ""
+    )
     return (
         "This repeats the sequence of faults. Timing is not replayed, so it may take several runs:\n"
-        f"  {shlex.join(command)}"
+        f"  {shlex.join(command)}{remark}"
     )

@@ -77,7 +77,7 @@ class Recorder:
         """
         command = deepcopy(command)
         operation_id = self.history.begin(self._key_of(command), command, client=client)
-        call = begin_call(operation_id, command, client)
+        call = begin_call(operation_id, command, client, is_command=True)
         try:
             applied = await target.execute(command)
         except BaseException as error:  # A cancelled command may also have been applied.
@@ -110,7 +110,7 @@ class Recorder:
         """
         query = deepcopy(query)
         operation_id = self.history.begin(self._key_of(query), query, client=client)
-        call = begin_call(operation_id, query, client)
+        call = begin_call(operation_id, query, client, is_command=False)
         try:
             result = await target.query(query)
         except BaseException as error:  # A query without a result constrains nothing.

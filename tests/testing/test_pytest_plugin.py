@@ -145,6 +145,16 @@ async def test_start_timeout_of_marker_limits_starts_and_restarts(cluster: Clust
     await cluster.kill()
 
 
+@pytest.mark.mosaik(storage="db://host/app?store={name}")
+def test_name_in_url_is_unique_to_the_test_and_the_node(cluster: Cluster) -> None:
+    for node in cluster:
+        assert re.search(rf"store=test-[0-9a-f]{{8}}-{node.name}$", node.storage)
+
+
+def test_plugin_uses_no_hook_style_that_breaks_an_old_pytest() -> None:
+    assert not re.search(r"\bwrapper=True", (ROOT / "mosaik" / "pytest_plugin.py").read_text())
+
+
 STORES = """
 import pytest
 on = lambda storage, **more: pytest.mark.mosaik(storage=storage, **more)

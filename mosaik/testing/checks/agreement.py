@@ -91,7 +91,7 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
         ValueError: No two running nodes have the same version, or the state contains an object that
             cannot be compared.
     """
-    states = await _read_states(nodes, DEFAULT_TIMEOUT)
+    states = await read_states(nodes, DEFAULT_TIMEOUT)
     if (difference := find_difference(states)) is not None:
         raise difference
     if len({state.version for state in states.values()}) == len(states):
@@ -106,11 +106,11 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
 async def note_difference(error: BaseException, nodes: Iterable[ClusterNode]) -> None:
     """If the replicas differ, say so in a note on `error`, since that may be its cause."""
     with suppress(TimeoutError, MosaikError):  # Some nodes may be partitioned or paused.
-        if (difference := find_difference(await _read_states(nodes, _NOTE_TIMEOUT))) is not None:
+        if (difference := find_difference(await read_states(nodes, _NOTE_TIMEOUT))) is not None:
             error.add_note(str(difference))
 
 
-async def _read_states(nodes: Iterable[ClusterNode], timeout: float) -> dict[str, ReplicaState]:
+async def read_states(nodes: Iterable[ClusterNode], timeout: float) -> dict[str, ReplicaState]:
     """Return the state of each running node by name, all at one index."""
     running = [node for node in nodes if node.is_running]
     try:

@@ -55,7 +55,7 @@ def assert_nothing_lost(
     commands = list(acknowledged)
     if not commands or not logs:
         raise ValueError("nothing to check: no command was acknowledged, or no log was given")
-    problems = list(_find_duplicate_indexes(commands))
+    problems = list(find_duplicate_indexes(commands))
     lost: set[int] = set()
     for name, log in logs.items():
         missing = _find_missing(commands, log)
@@ -68,7 +68,8 @@ def assert_nothing_lost(
         raise error
 
 
-def _find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable[str]:
+def find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable[str]:
+    """Describe each index that was acknowledged twice, which only a log that lost it can do."""
     seen: dict[int, Any] = {}
     for each in commands:
         if each.index in seen:

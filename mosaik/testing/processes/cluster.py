@@ -32,10 +32,10 @@ from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
-from mosaik.testing.processes.consistency import check_consistency, require_fault
+from mosaik.testing.processes.consistency import check_consistency, require_fault, require_progress
 from mosaik.testing.processes.fault_kinds import FaultName
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode, NodeDisk
-from mosaik.testing.processes.process import NotRunning
+from mosaik.testing.processes.process import REFUSAL_DELAY, NotRunning
 from mosaik.testing.processes.proxy import (
     Proxy,
     ProxyThread,
@@ -180,17 +180,11 @@ class Cluster:
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
         python = [*wrapper, sys.executable]
-        return ClusterNode(
-            name,
-            self.directory,
-            address,
-            url,
-            settings,
-            python,
-            environ,
-            self._start_timeout,
-            self._timeline,
+        node = ClusterNode(
+            name, self.directory, address, url, settings, python, environ, self._start_timeout
         )
+        node._lane.join(self._timeline)  # pyright: ignore[reportPrivateUsage]
+        return node
 
     def _make_proxy(self) -> ProxyThread:
         names = [node.name for node in self.nodes]
@@ -366,7 +360,8 @@ class Cluster:
 
         The cluster recovers as in `faults`, and must pass `assert_replicas_agree`. Then all nodes are
         killed, and their stores must pass `assert_nothing_lost`. Finally they restart, and must agree
-        again. Nodes with volatile stores are not killed, and only the length of their logs is checked.
+        again. If the log has gained only the new leader's empty entry, each must also have the state that
+        it had before. Nodes with volatile stores are not killed, and only the indexes are checked.
 
         Args:
             recorder: The recorder of the workload, which must have ended.
@@ -374,13 +369,15 @@ class Cluster:
 
         Raises:
             AcknowledgedCommandLost: A store lacks an acknowledged command.
-            ReplicasDiffer: Two replicas have different states.
-            VacuousRun: No fault has happened, random or scripted, or no command was acknowledged.
+            ReplicasDiffer: Two replicas have different states, or the restart has changed a state.
+            VacuousRun: No fault has happened, random or scripted; no command was acknowledged; or all
+                commands of a `faults` block have failed.
             ProcessEnded: A node exited on its own, or did not recover.
             StorageError: A store cannot be read after the kill.
         """
         __tracebackhide__ = True
-        require_fault(self._timeline, self.fault_runs)
+        require_fault(self.nodes, self._timeline, self.fault_runs)
+        require_progress(self._timeline, self.fault_runs)
         await check_consistency(self, recorder.acknowledged, timeout)
 
     # Network and disk faults
@@ -443,7 +440,9 @@ class Cluster:
             raise ConfigError(
                 f"{node.name} keeps its store in memory, so it has no disk to inject faults into"
             )
-        return NodeDisk(node.data_dir, self._timeline.lanes[node.name])
+        disk = NodeDisk(node.data_dir)
+        disk._lane = self._timeline.lanes[node.name]  # pyright: ignore[reportPrivateUsage]
+        return disk
 
     def _require_partitions(self) -> ProxyThread:
         if self._missing_sources:
@@ -480,10 +479,12 @@ class Cluster:
             NotRunning: None of the nodes is running.
             ProcessEnded: A node exited, or the timeout expired.
         """
-        candidates = _require_running(self.nodes if among is None else among)
-        waits = (node.wait_leader(timeout=timeout) for node in candidates)
-        await run_together(waits, until=asyncio.FIRST_COMPLETED)
-        leaders = [node for node in candidates if node.leader_term is not None]
+        candidates = await _nodes_to_wait_for(self.nodes if among is None else among)
+        leaders: list[ClusterNode] = []
+        while not leaders:  # It may step down before this task runs again.
+            waits = (node.wait_leader(timeout=timeout) for node in candidates)
+            await run_together(waits, until=asyncio.FIRST_COMPLETED)
+            leaders = [node for node in candidates if node.leader_term is not None]
         return max(leaders, key=lambda node: node.leader_term or 0)
 
     async def read_logs(self, command_type: Any) -> Mapping[str, StoredLog]:
@@ -527,9 +528,8 @@ class Cluster:
             NotRunning: No node is running.
             ProcessEnded: A node exited, or the timeout expired.
         """
-        await asyncio.gather(
-            *(node.wait_online(timeout=timeout) for node in _require_running(self.nodes))
-        )
+        running = await _nodes_to_wait_for(self.nodes)
+        await asyncio.gather(*(node.wait_online(timeout=timeout) for node in running))
 
     async def __aenter__(self) -> Self:
         try:
@@ -585,6 +585,14 @@ def _require_running(nodes: Iterable[ClusterNode]) -> list[ClusterNode]:
             "none of these nodes is running; start the cluster with `async with cluster:`"
         )
     return running
+
+
+async def _nodes_to_wait_for(nodes: Iterable[ClusterNode]) -> list[ClusterNode]:
+    try:
+        return _require_running(nodes)
+    except NotRunning:
+        await asyncio.sleep(REFUSAL_DELAY)
+        raise
 
 
 def _python_path(path: Sequence[str | os.PathLike[str]]) -> str:

@@ -26,7 +26,7 @@ from mosaik.testing.faults import (
 from mosaik.testing.processes.process import Process, ProcessEnded, ProcessEvent
 from mosaik.testing.processes.results import ResultReader
 from mosaik.testing.report.masking import mask_for
-from mosaik.testing.report.timeline import Lane, Timeline, Track
+from mosaik.testing.report.timeline import Lane, Track
 
 #: The default timeout for waits and requests, in seconds.
 DEFAULT_TIMEOUT: Final = 30.0
@@ -53,6 +53,30 @@ class NodeResult(NamedTuple):
         return self.index
 
 
+class _NodeProcess(Process):
+    """A node's process, which reports to the node's lane of the timeline."""
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        environ: Mapping[str, str] | None,
+        lane: Lane,
+        record_role: Callable[[ProcessEvent], None],
+    ) -> None:
+        super().__init__(command, log=lane.log, environ=environ, inherit_settings=False)
+        self._lane: Final = lane
+        self._record_role: Final = record_role
+
+    def _on_event(self, event: ProcessEvent) -> None:
+        self._record_role(event)
+
+    def _on_exit(self, status: int) -> None:
+        self._lane.go_down(f"exited with status {status}")
+
+    def _mask(self, text: str) -> str:
+        return mask_for(self._lane.settings)(text)
+
+
 class ClusterNode:
     """One node of a `Cluster`. The object and the node's identity persist across restarts.
 
@@ -76,7 +100,6 @@ class ClusterNode:
         python: Sequence[str] = (sys.executable,),
         environ: Mapping[str, str] | None = None,
         start_timeout: float = DEFAULT_TIMEOUT,
-        timeline: Timeline | None = None,
     ) -> None:
         self.name: Final = name
         self.data_dir: Final = directory / name
@@ -86,17 +109,12 @@ class ClusterNode:
         self._config_file = directory / f"{name}.toml"
         self._start_timeout = start_timeout
         self._peer: PeerId | None = None
-        self._is_paused = False
         self._has_unsaved_coverage = False
         self._results = ResultReader()
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
         command += ["--events", "--control", "--parent", str(os.getpid())]
-        log = directory / f"{name}.log"
-        self.process: Final = Process(command, log=log, environ=environ, inherit_settings=False)
-        self._lane: Final = Lane(timeline or Timeline(directory), name, log, settings)
-        self.process.mask = lambda text: mask_for(settings)(text)  # noqa: PLW0108 - they may change
-        self.process.on_event = self._record_role
-        self.process.on_exit = lambda status: self._lane.go_down(f"exited with status {status}")
+        self._lane: Final = Lane(name, directory / f"{name}.log", settings)
+        self.process: Final[Process] = _NodeProcess(command, environ, self._lane, self._record_role)
 
     def _record_role(self, event: ProcessEvent) -> None:
         if not self._lane.is_up:  # The event was in the pipe when the node was killed.
@@ -146,7 +164,6 @@ class ClusterNode:
                 includes the end of its log.
         """
         timeout = self._start_timeout if timeout is None else timeout
-        self._is_paused = False
         self._config_file.write_text(_to_toml(self.settings))
         await self.process.start()
         self._lane.start()
@@ -167,7 +184,7 @@ class ClusterNode:
 
         A graceful stop would write it too, but would hide a store that buffers its writes.
         """
-        if self._has_unsaved_coverage and not self._is_paused:
+        if self._has_unsaved_coverage and not self._lane.is_paused:
             self._has_unsaved_coverage = False
             with suppress(ProcessEnded):
                 await self.process.request("save_coverage", timeout=_COVERAGE_TIMEOUT)
@@ -211,13 +228,11 @@ class ClusterNode:
         """Pause the node with SIGSTOP. Its connections stay open, but it does not respond."""
         self.process.send_signal(Signals.SIGSTOP)
         self._lane.fault("pause", "paused")
-        self._is_paused = True
 
     def resume(self) -> None:
         """Resume a paused node with SIGCONT."""
         self.process.send_signal(Signals.SIGCONT)
         self._lane.record("pause", "", "resumed")
-        self._is_paused = False
 
     async def wait_for_event(
         self,
@@ -371,9 +386,9 @@ class NodeDisk:
     be active at once.
     """
 
-    def __init__(self, data_dir: Path, lane: Lane | None = None) -> None:
+    def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
-        self._lane = lane
+        self._lane: Lane | None = None
 
     def _record(self, track: Track, text: str) -> None:
         if self._lane is not None:

@@ -20,6 +20,9 @@ ProcessEvent = Mapping[str, Any]
 _MAX_LINE: Final = 256 * 1024 * 1024
 #: The number of bytes from the end of the process's log to include in an error.
 _LOG_TAIL_BYTES: Final = 4000
+#: Seconds after which a call to a dead process fails. If it failed at once, a loop that retries it would
+#: starve the task that restarts the process.
+REFUSAL_DELAY: Final = 0.02
 
 
 class ProcessEnded(MosaikError):
@@ -75,12 +78,16 @@ class Process:
         self._requests = itertools.count(1)
         self.events: list[ProcessEvent] = []
         """The events reported since the last `start`."""
-        self.on_event: Callable[[ProcessEvent], None] = lambda _: None
-        """Called with each event as it arrives."""
-        self.on_exit: Callable[[int], None] = lambda _: None
-        """Called with the exit status of each run."""
-        self.mask: Callable[[str], str] = lambda text: text
-        """Hides the secrets in what an error quotes of the log."""
+
+    def _on_event(self, event: ProcessEvent) -> None:
+        """Let a subclass see each event as it arrives."""
+
+    def _on_exit(self, status: int) -> None:
+        """Let a subclass see the exit status of each run."""
+
+    def _mask(self, text: str) -> str:
+        """Let a subclass hide the secrets in what an error quotes of the log."""
+        return text
 
     @property
     def is_running(self) -> bool:
@@ -139,9 +146,9 @@ class Process:
             else:
                 async with self._event_arrived:
                     self.events.append(event)
-                    self.on_event(event)
+                    self._on_event(event)
                     self._event_arrived.notify_all()
-        self.on_exit(await child.wait())
+        self._on_exit(await child.wait())
         # A request that was written as the process died broke the pipe. Unless that error is
         # retrieved, asyncio reports it to the loop's exception handler.
         child.stdin.close()
@@ -181,7 +188,9 @@ class Process:
             ValueError: The request contains a number that JSON cannot represent, such as infinity.
         """
         if self._child is None or self._child.stdin is None or not self.is_running:
-            raise NotRunning(str(self._make_error(f"is not running, so {op!r} was not sent")))
+            refusal = NotRunning(str(self._make_error(f"is not running, so {op!r} was not sent")))
+            await asyncio.sleep(REFUSAL_DELAY)
+            raise refusal
         request_id = next(self._requests)
         line = json.dumps({"id": request_id, "op": op, **fields}, allow_nan=False)
         future = self._pending[request_id] = asyncio.get_running_loop().create_future()
@@ -189,8 +198,8 @@ class Process:
         try:
             async with asyncio.timeout(timeout):
                 return await future
-        except TimeoutError as error:
-            raise self._make_error(f"did not reply to {op!r} within {timeout} s") from error
+        except TimeoutError:
+            raise self._make_error(f"did not reply to {op!r} within {timeout} s") from None
         finally:
             del self._pending[request_id]
 
@@ -218,10 +227,13 @@ class Process:
                             return event
                     position = max(position, len(self.events))
                     if self._reader is None or self._reader.done() or not self.is_running:
-                        raise self._make_error(f"exited before {description}")
+                        break
                     await self._event_arrived.wait()
-        except TimeoutError as error:
-            raise self._make_error(f"did not report {description} within {timeout} s") from error
+        except TimeoutError:
+            raise self._make_error(f"did not report {description} within {timeout} s") from None
+        refusal = self._make_error(f"exited before {description}")
+        await asyncio.sleep(REFUSAL_DELAY)
+        raise refusal
 
     def send_signal(self, signum: int) -> None:
         """Send a signal to the process. On Windows, SIGINT and SIGTERM kill it.
@@ -250,9 +262,9 @@ class Process:
         try:
             async with asyncio.timeout(timeout):
                 return await self._end(Signals.SIGTERM)
-        except TimeoutError as error:
+        except TimeoutError:
             await self.kill()
-            raise self._make_error(f"did not stop within {timeout} s") from error
+            raise self._make_error(f"did not stop within {timeout} s") from None
 
     async def wait(self) -> int:
         """Wait for the process to exit, and return its exit status."""
@@ -281,7 +293,7 @@ class Process:
     def _make_error(self, description: str) -> ProcessEnded:
         # A secret that is cut in two would not be recognized, so mask more than is shown.
         end = self._log.read_bytes()[-2 * _LOG_TAIL_BYTES :] if self._log.exists() else b""
-        log_tail = self.mask(end.decode(errors="replace"))[-_LOG_TAIL_BYTES:]
+        log_tail = self._mask(end.decode(errors="replace"))[-_LOG_TAIL_BYTES:]
         status = self._child.returncode if self._child else None
         return ProcessEnded(
             f"{' '.join(self._command)}: {description} (exit status {status}); last "

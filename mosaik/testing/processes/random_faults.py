@@ -12,6 +12,8 @@ workload fails, the task is cancelled and no node is restarted, so the stores st
 """
 
 import asyncio
+import math
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
@@ -51,12 +53,16 @@ class Faults:
         injected: The name of each fault that has begun, in order.
         done: Whether the cluster has recovered from `count` faults. Without a count, from one fault
             of each kind.
+        began: The `time.monotonic` at which the block began.
+        ended: The one at which it ended, or infinity.
     """
 
     def __init__(self, seed: int) -> None:
         self.seed: Final = seed
         self.injected: Final[list[str]] = []
         self.done = False
+        self.began: Final = time.monotonic()
+        self.ended = math.inf
 
     def __str__(self) -> str:
         names = self.injected[-_MAX_SHOWN:] or ["nothing"]
@@ -110,6 +116,7 @@ async def inject_faults(
     except BaseExceptionGroup as errors:
         failure = errors.exceptions[0]
     finally:
+        faults.ended = time.monotonic()
         undo_faults(cluster)
     if failure is not None:
         failure.__suppress_context__ |= was_interrupted  # The cancellation is only its effect.

@@ -67,18 +67,24 @@ def first_errors(log: Path, start: int) -> list[Record]:
         for record in _records(line.decode(errors="replace").rstrip() for line in lines):
             if record.level in {"fatal", "critical"}:
                 found.setdefault("fatal", record)
-            elif record.level in {"debug", "info"} or "injected fault" in record.message:
+            elif record.level in {"debug", "info"} or _is_expected(record):
                 continue
             if record.level != "warning":
-                found.setdefault("asyncio" if record.logger == "asyncio" else "first", record)
+                found.setdefault("first", record)
             if record.has_users_line:
                 found.setdefault("user", record)
-    if len(found) > 1:  # asyncio also logs the connections that a fault has reset.
-        found.pop("asyncio", None)
     distinct: dict[object, Record] = {}
     for record in found.values():
         distinct.setdefault(record.origin or record.text, record)
     return list(distinct.values())
+
+
+def _is_expected(record: Record) -> bool:
+    # uvloop abandons the future of a handshake if a dial is cancelled just as the peer hangs up.
+    is_abandoned = (
+        record.logger == "asyncio" and "SSLProtocol._on_handshake_complete" in record.text
+    )
+    return is_abandoned or "injected fault" in record.message
 
 
 def _records(lines: Iterable[str]) -> Iterator[Record]:

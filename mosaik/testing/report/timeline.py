@@ -38,6 +38,7 @@ class Call:
     operation_id: int
     request: Any
     client: Hashable
+    is_command: bool
     began: float
     ended: float | None = None
     outcome: Outcome = "unknown"
@@ -76,19 +77,27 @@ class Timeline:
 
 
 class Lane:
-    """One node's part of a timeline, to which it adds itself."""
+    """One node's part of a timeline. It has a timeline to itself until it joins a cluster's."""
 
-    def __init__(
-        self, timeline: Timeline, name: str, log: Path, settings: Mapping[str, Any]
-    ) -> None:
+    def __init__(self, name: str, log: Path, settings: Mapping[str, Any]) -> None:
         self.name: Final = name
         self.settings: Final = settings
         self.log: Final = log
         # An earlier cluster in the same directory wrote what comes before.
         self.log_start: Final = log.stat().st_size if log.exists() else 0
-        self._timeline: Final = timeline
+        self._timeline: Timeline
         self._states: Final[dict[Track, str]] = {}
-        timeline.lanes[name] = self
+        self.join(Timeline(log.parent))
+
+    def join(self, timeline: Timeline) -> None:
+        """Record in `timeline` from now on."""
+        self._timeline = timeline
+        timeline.lanes[self.name] = self
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the node was paused, and has neither been resumed nor gone down since."""
+        return bool(self._states.get("pause"))
 
     @property
     def is_up(self) -> bool:
@@ -132,12 +141,12 @@ def forget_stopped(keep: int = 0) -> None:
         recent.remove(timeline)
 
 
-def begin_call(operation_id: int, request: Any, client: Hashable) -> Call:
+def begin_call(operation_id: int, request: Any, client: Hashable, *, is_command: bool) -> Call:
     """Add a call to the timeline of each running cluster, or else to that of the latest one.
 
     A recorder does not know its cluster, since the test may build its own `Client` or `Group`.
     """
-    call = Call(operation_id, request, client, time.monotonic())
+    call = Call(operation_id, request, client, is_command, time.monotonic())
     for timeline in [each for each in recent if each.is_running] or recent[-1:]:
         timeline.calls.append(call)
     return call

@@ -22,10 +22,13 @@ from mosaik.testing import (
     Cluster,
     ProcessEnded,
     Recorder,
+    ReplicasDiffer,
+    RequestFailed,
     VacuousRun,
 )
 from mosaik.testing.processes.fault_kinds import KINDS
 from mosaik.testing.processes.random_faults import _deal, _promised_kinds, _shorten, _validate_kinds
+from tests.docs.pages import DOCS, files
 from tests.platforms import needs_linux
 
 pytestmark = [pytest.mark.real_time, pytest.mark.mosaik(nodes=1, start_timeout=120)]
@@ -162,11 +165,19 @@ async def test_run_without_a_fault_or_an_acknowledgement_is_vacuous(cluster: Clu
             async with cluster.faults():
                 pass
         cluster.disk(leader).fill()  # No write meets it.
+        cluster.disk(leader).fail_sync()
+        cluster.disk(leader).heal()
+        await recorder.execute(leader, INSERT)
         with pytest.raises(VacuousRun, match="no node was ended"):
             await cluster.assert_consistent(recorder)
         leader.pause()
         with pytest.raises(VacuousRun, match="vacuous: no command"):
             await cluster.assert_consistent(Recorder())
+        with pytest.raises(RequestFailed):
+            async with cluster.faults():
+                await recorder.execute(leader, Map.Get("not a command"))
+        with pytest.raises(VacuousRun, match="all 1 commands"):
+            await cluster.assert_consistent(recorder)
 
 
 @pytest.mark.slow
@@ -177,6 +188,35 @@ async def test_check_fails_if_a_command_is_in_no_log(cluster: Cluster) -> None:
     async with cluster:
         cluster.nodes[0].pause()
         with pytest.raises(AcknowledgedCommandLost, match="1000"):
+            await cluster.assert_consistent(recorder)
+        recorder.acknowledged[:] = [AcknowledgedCommand(1, INSERT)] * 2
+        with pytest.raises(AcknowledgedCommandLost, match="two commands"):
+            await cluster.assert_consistent(recorder)
+
+
+async def test_call_to_a_dead_node_lets_other_tasks_run(cluster: Cluster) -> None:
+    (node,) = cluster.nodes
+    for call in (node.status, node.wait_online, cluster.leader, cluster.wait_online):
+        has_run = asyncio.Event()
+        asyncio.get_running_loop().call_soon(has_run.set)
+        with pytest.raises(ProcessEnded):
+            await call()
+        assert has_run.is_set()
+
+
+@pytest.mark.slow
+async def test_check_fails_if_the_restart_changes_the_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dice = files(DOCS / "how-to" / "test-crash-recovery.md")["dice.py"]
+    (tmp_path / "lone_dice.py").write_text(dice)
+    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
+    recorder = Recorder()
+    async with Cluster(tmp_path, nodes=1, machine="lone_dice:Dice", path=[tmp_path]) as cluster:
+        leader = await cluster.leader()
+        await recorder.execute(leader, 2**60)
+        leader.pause()
+        with pytest.raises(ReplicasDiffer, match="node-1 before a restart: total"):
             await cluster.assert_consistent(recorder)
 
 

@@ -48,7 +48,6 @@ def report(cluster: Cluster, *logged: str, error: BaseException | None = None) -
 def test_report_quotes_first_unexpected_error_and_users_line_and_fatal_error(idle: Cluster) -> None:
     text = report(
         idle,
-        f"{ERROR} asyncio: a reset connection",
         f"{ERROR} mosaik.storage: injected fault: the sync failed",
         f"{ERROR} mosaik.groups: the first",
         f"{ERROR} mosaik.groups: the second",
@@ -64,6 +63,13 @@ def test_report_quotes_first_unexpected_error_and_users_line_and_fatal_error(idl
         "node-2, node-3 logged no unexpected error.",
     ]
     assert "storage check" not in text
+
+
+def test_report_omits_uvloops_abandoned_handshake_but_no_other_lost_error(idle: Cluster) -> None:
+    lost = f"{ERROR} asyncio: Future exception was never retrieved"
+    frame = '  File "sslproto.pyx", line 527, in uvloop.loop.SSLProtocol._on_handshake_complete'
+    assert "never retrieved" not in report(idle, lost, frame, "ConnectionResetError")
+    assert "KeyError" in report(idle, lost, "KeyError", "mosaik: the end")
 
 
 @pytest.mark.parametrize(
@@ -244,7 +250,7 @@ class Store(Storage):
 def test_plugin_under_xdist_reports_each_phase_and_a_timeout(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(SUITE)
     (tmp_path / "store.py").write_text(STORE)
-    options = ["-n1", "--basetemp=base", "--show-capture=no", "--tb=short"]
+    options = ["-n1", "--basetemp=base", "--show-capture=no"]
     command = [sys.executable, "-m", "pytest", *options]
     output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
     pytest.LineMatcher(output.splitlines()).fnmatch_lines(
@@ -259,5 +265,7 @@ def test_plugin_under_xdist_reports_each_phase_and_a_timeout(tmp_path: Path) -> 
             "Timeline: file://*test_timeout*.html",
         ]
     )
+    assert "Raises:" not in output, "the source of a library function is shown"
+    assert "def test_no_cluster():" in output
     assert "left node-1 running" not in output
     assert "mosaik cluster" not in output.split("_ test_no_cluster _")[1].split("_ test_timeout")[0]
