@@ -63,9 +63,9 @@ async def recover(cluster: ClusterControls, timeout: float) -> None:
     await cluster.start()
     deadline = asyncio.get_running_loop().time() + timeout
     applied = max(each["applied"] for each in await read_statuses(cluster))
-    while node := await _find_unready(cluster, applied):
+    while unready := await _find_unready(cluster, applied):
         if asyncio.get_running_loop().time() > deadline:
-            raise node.process._make_error(  # pyright: ignore[reportPrivateUsage]
+            raise unready.process._make_error(  # pyright: ignore[reportPrivateUsage]
                 f"was not online at entry {applied} within {timeout:g} s, though no fault is active"
             )
         await asyncio.sleep(POLL_INTERVAL)
