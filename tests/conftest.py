@@ -85,11 +85,11 @@ def pytest_collection() -> Generator[None, object, object]:
 #: Tests that depend on other processes, on other event loops or on the kernel's timers.
 REAL_TIME: Final = (
     "tests/blocking/",
+    "tests/campaigns/",
     "tests/cli/",
     "tests/deploy/",
     "tests/discovery/test_mdns.py",
     "tests/docs/",
-    "tests/endurance/",
     "tests/etcd/",
     "tests/monitoring/",
     "tests/processes/",

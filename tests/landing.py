@@ -31,7 +31,7 @@ LIMITS: Final = {
     "tests/consensus/": inf,
     # The conformance kit and the kills, on every backend.
     "tests/replica/snapshots/test_kills.py": inf,
-    "tests/processes/test_kills.py": inf,
+    "tests/campaigns/workloads/test_kills.py": inf,
     "tests/storage/adapter/test_adapter.py::test_documented_store_passes_rule": inf,
     "tests/storage/backends/rocksdb/test_wal_records.py::test_saved_copy_survives_a_kill": inf,
     "tests/storage/backends/sql/test_server_settings.py::test_killed_server": inf,

@@ -46,14 +46,14 @@ SELECTIONS: Final = {
 OTHER_TESTS: Final = {
     "admin": ("cli/log", "cli/recover"),
     "consensus": ("groups/scenarios", "simulation/core"),
-    "groups": ("processes", "simulation/selftest"),
-    "machines": ("groups/upgrades", "processes/tasks"),
+    "groups": ("campaigns", "processes", "simulation/selftest"),
+    "machines": ("groups/upgrades", "processes/tasks", "campaigns/workloads/tasks"),
     "network": ("test_network.py",),
-    "replica": ("groups", "processes", "simulation/selftest"),
+    "replica": ("groups", "campaigns", "processes", "simulation/selftest"),
     "schema": ("cli/test_schema.py", "groups/upgrades"),
     "services": ("client", "monitoring"),
     "state_machine": ("groups/upgrades",),
-    "storage": ("processes/test_kills.py", "testing/storage"),
+    "storage": ("campaigns/workloads/test_kills.py", "testing/storage"),
 }
 
 #: Tests that never wait and read no real clock, so they pass however slowly they run. Their timeouts

@@ -122,17 +122,19 @@ def _counters_of(module: str, *options: str) -> Mapping[str, int]:
     return {name: int(count) for name, count in json.loads(done.stdout).items()}
 
 
-def _kill(backend: str, *options: str) -> Callable[[int], Mapping[str, int]]:
+def _kill(
+    backend: str, *options: str, encrypted: bool = False
+) -> Callable[[int], Mapping[str, int]]:
     def kill(number: int) -> Mapping[str, int]:
-        snapshots = ["--snapshots"] if number % 2 else []
-        return _campaign("support.kills", backend, *snapshots, *options)(number)
+        workload = f"kills:snapshots={number % 2},encrypted={encrypted}"
+        return _campaign(workload, f"--backend={backend}", *options)(number)
 
     return kill
 
 
 def _kill_encrypted(number: int) -> Mapping[str, int]:
     """Kill nodes that encrypt. The rounds cycle through the backends."""
-    return _kill(_KILLED_BACKENDS[number % len(_KILLED_BACKENDS)], "--encrypted")(number)
+    return _kill(_KILLED_BACKENDS[number % len(_KILLED_BACKENDS)], encrypted=True)(number)
 
 
 def _upgrade(number: int) -> Mapping[str, int]:
@@ -141,32 +143,21 @@ def _upgrade(number: int) -> Mapping[str, int]:
     return _counters_of("tests.golden.previous_release.upgrade", *options)
 
 
-def _endure(number: int) -> Mapping[str, int]:
-    """Run every feature at once on three members, for an hour of faults."""
-    command = [sys.executable, "-m", "tests.endurance", "--minutes", "60", "--seed", str(number)]
-    subprocess.run(command, cwd=ROOT, check=True)
-    return {"minutes": 60}
-
-
 def _turn_over(number: int) -> Mapping[str, int]:
     """Replace the rows of a ledger ten times, and check that memory and disk stay flat."""
     rows = ("memory", "file")[number]
-    command = [sys.executable, "-m", "tests.endurance.turnover", "--rows", rows]
+    command = [sys.executable, "-m", "tests.campaigns.workloads.endurance.turnover", "--rows", rows]
     subprocess.run(command, cwd=ROOT, check=True)
     return {"turnovers": 10}
 
 
-def _campaign(module: str, *options: str) -> Callable[[int], Mapping[str, int]]:
-    """Return the round of a module in `tests.processes` that prints its counters."""
+def _campaign(*options: str) -> Callable[[int], Mapping[str, int]]:
+    """Return the round of `tests.campaigns` with these arguments."""
 
     def run(number: int) -> Mapping[str, int]:
-        return _counters_of(f"tests.processes.{module}", *options, "--seed", str(number))
+        return _counters_of("tests.campaigns", *options, "--seed", str(number))
 
     return run
-
-
-def _clients(check: str, faults: int = 50) -> Callable[[int], Mapping[str, int]]:
-    return _campaign("support.clients", check, "--faults", str(faults))
 
 
 def _mdns(_: int) -> Mapping[str, int]:
@@ -219,7 +210,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     ),
     "kills-encrypted": SoakPart("250 nodes killed, with encryption at rest", 10, _kill_encrypted),
     **{
-        f"clients-{check}": SoakPart(summary, 6, _clients(check))
+        f"clients-{check}": SoakPart(summary, 6, _campaign(f"clients-{check}", "--faults=50"))
         for check, summary in (
             ("counter", "300 leaders killed while clients increment a counter"),
             ("history", "300 leaders paused, cut off or killed, checking clients' linearizability"),
@@ -227,9 +218,15 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         )
     },
     "clients-watchers": SoakPart(
-        "25 kills, checking that no watcher misses or repeats an event", 1, _clients("watchers", 25)
+        "25 kills, checking that no watcher misses or repeats an event",
+        1,
+        _campaign("clients-watchers", "--faults=25"),
     ),
-    "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
+    "endurance": SoakPart(
+        "an hour of every feature under faults, with flat usage",
+        1,
+        _campaign("endurance", "--minutes=60"),
+    ),
     "turnover": SoakPart("ten turnovers of a ledger, in memory and in a file", 2, _turn_over),
     "upgrade": SoakPart(
         "a rolling upgrade on each backend, with a rollback halfway",
@@ -238,7 +235,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     ),
     **{
         f"restarts-{join}": SoakPart(
-            f"12 restarts in turn with default settings, {summary}", 1, _campaign("restarts", join)
+            f"12 restarts in turn with default settings, {summary}",
+            1,
+            _campaign(f"restarts:join={join}"),
         )
         for join, summary in (
             ("minimal", "without a state machine"),
@@ -246,18 +245,31 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             ("storage", "with a user's store"),
         )
     },
-    "leases": SoakPart("25 faults of members that read under leases", 1, _campaign("leases")),
-    "witnesses": SoakPart("25 faults of hosts whose workers read", 1, _campaign("witnesses")),
-    "mixed-code": SoakPart(
-        "ten minutes of faults while each member runs other code", 1, _campaign("mixed_code")
+    "leases": SoakPart(
+        "25 faults of members that read under leases", 1, _campaign("leases", "--faults=25")
     ),
-    "tasks": SoakPart("ten minutes of faults while tasks call a server", 1, _campaign("tasks")),
+    "witnesses": SoakPart(
+        "25 faults of hosts whose workers read", 1, _campaign("witnesses", "--faults=25")
+    ),
+    "mixed-code": SoakPart(
+        "ten minutes of faults while each member runs other code",
+        1,
+        _campaign("mixed-code", "--minutes=10"),
+    ),
+    "tasks": SoakPart(
+        "ten minutes of faults while tasks call a server", 1, _campaign("tasks", "--minutes=10")
+    ),
     "backups": SoakPart(
         "20 leaders killed and other faults while they ship to S3, with 20 restores",
         1,
         _campaign("backups"),
     ),
     "keys": SoakPart("a million idempotency keys through faults", 1, _campaign("keys")),
+    "together": SoakPart(
+        "ten minutes of the six parts above, on the same processes",
+        1,
+        _campaign("all", "--minutes=10"),
+    ),
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted",
         20,

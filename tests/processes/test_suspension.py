@@ -9,8 +9,9 @@ import pytest
 
 from mosaik.machines import Counter
 from mosaik.testing import Cluster, RequestFailed
+from tests.campaigns.faults import failed_leader
+from tests.campaigns.group import CampaignGroup
 from tests.processes.support import stale_reads, suspension
-from tests.processes.support.leader_faults import failed_leader
 
 #: The resumed leader has about an election timeout in which to receive the query.
 TIMING = {"bootstrap_delay": 0.3, "heartbeat_interval": 0.1, "election_timeout": 1.5}
@@ -32,7 +33,7 @@ async def test_suspended_leader_serves_stale_read_only_with_planted_bug(
         await cluster.wait_online()
         old = await cluster.leader()
         await old.execute(Counter.Increment(1))
-        async with failed_leader(cluster, "suspend"):
+        async with failed_leader(CampaignGroup(cluster, "", timeout=30), "suspend"):
             new = await cluster.leader(among=[node for node in cluster if node is not old])
             await new.execute(Counter.Increment(1))
             old.resume()

@@ -11,12 +11,11 @@ import pytest
 
 from mosaik.errors import StorageMismatch
 from mosaik.testing import assert_replicas_agree, read_log
+from tests.campaigns.command_line import print_counts, storage_of
 from tests.golden.previous_release.client import TIMEOUT, trace_id_of
 from tests.golden.previous_release.deployment import Deployment
 from tests.golden.previous_release.machines import Ledger
 from tests.golden.previous_release.releases import Releases, prepare_releases
-from tests.processes.support.campaign import print_counts
-from tests.processes.support.kills import storage_of
 from tests.storage.stores import encrypted_stores
 
 

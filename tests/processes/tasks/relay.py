@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from mosaik import Machine, TaskRun, command, task
 from mosaik.machines import Command, Task
-from tests.processes.tasks.machine import post
+from tests.campaigns.workloads.tasks.machine import post
 
 
 @task

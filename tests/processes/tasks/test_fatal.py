@@ -7,7 +7,7 @@ import pytest
 
 from mosaik import Operator
 from mosaik.testing import Cluster, ClusterNode
-from tests.processes.support.kills import FAST
+from tests.campaigns.workload import FAST
 from tests.processes.tasks.fatal import EXIT_STATUS, Neighbours
 
 TIMEOUT = 90

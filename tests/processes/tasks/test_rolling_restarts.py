@@ -13,8 +13,8 @@ from typing import Final
 import pytest
 
 from mosaik.testing import Cluster
+from tests.campaigns.workloads.tasks.receiver import Call, Receiver
 from tests.platforms import needs_posix
-from tests.processes.tasks.receiver import Call, Receiver
 from tests.processes.tasks.relay import KINDS, Relay
 from tests.waiting import until
 

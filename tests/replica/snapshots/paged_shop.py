@@ -68,9 +68,9 @@ def with_tiny_pages() -> Shop:
     return Shop()
 
 
-def flip_bits(data_dir: Path) -> None:
+def flip_bits(data_dir: Path, group: str = "*") -> None:
     """Flip a bit in each block of the page file, which a node may have open."""
-    [path] = data_dir.glob("pages/*/*/pages")
+    [path] = data_dir.glob(f"pages/{group}/*/pages")
     with path.open("r+b", buffering=0) as file:
         for offset in range(2, path.stat().st_size, 4096):
             file.seek(offset)

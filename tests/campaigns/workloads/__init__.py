@@ -1,0 +1,1 @@
+"""The workloads. Each has its load, its checks and its special faults."""

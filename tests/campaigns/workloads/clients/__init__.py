@@ -1,0 +1,1 @@
+"""Calls, locks and watches of `Client`, while its members fail."""

@@ -1,0 +1,1 @@
+"""Workers read with witnesses while their hosts fail, move and are replaced."""

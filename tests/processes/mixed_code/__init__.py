@@ -1,4 +1,0 @@
-"""Three members with different bodies of the same commands, under kills and partitions.
-
-`machines` has the code, `model` checks every answer, and `run` has the clients and the faults.
-"""

@@ -1,5 +1,0 @@
-"""Tasks on three real processes, under kills, pauses and partitions.
-
-`machine` has the tasks, `receiver` records their calls, `history` checks those, and `run` has the callers
-and the faults. `bugs` makes each check fail.
-"""

@@ -1,1 +1,0 @@
-"""Workers under ``mosaik node --`` read with witnesses while their hosts fail, move and are replaced."""
