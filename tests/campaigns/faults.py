@@ -27,8 +27,7 @@ class Fault(NamedTuple):
     inject: Callable[[], Awaitable[object]] | None = None
 
 
-#: The embedded stores do not promise to survive a failed sync.
-BUILT_IN: Final = [Fault(name) for name in KINDS if name != "failing_disk"]
+BUILT_IN: Final = [Fault(name) for name in KINDS]
 
 
 async def kill(*nodes: ClusterNode) -> None:
