@@ -482,10 +482,8 @@ class Shipper(Service):
             self._upkeep.on_shipped(stored)
             progress.confirmed.add((stored.last, stored.checksum))
             listing = await self._learn(progress, listing.objects | {stored})
-            if (
-                stored.is_base
-            ):  # The log may have been pruned beyond it, so leave the rest to the next pass.
-                return
+            if stored.is_base:
+                return  # The log may have been pruned beyond it. The next pass ships the rest.
 
     # -- upkeep ------------------------------------------------------------------------------------
 
