@@ -34,9 +34,9 @@ def set_up_member() -> None:
     plant_bug()
     original, start = Requests.known_index, Network.start
 
-    async def start_as_witness(self: Network) -> object:
+    async def start_as_witness(self: Network) -> None:
         share_witness_files(self, Path(str(self.config.network.data_dir)))
-        return await start(self)
+        await start(self)
 
     def known_index(self: Requests, evidence: bytes, queries: int) -> int:
         index, view = original(self, evidence, queries), self._port.view
