@@ -1,17 +1,23 @@
-"""Loads a node's configuration, and the group key and state machine that it names."""
+"""Loads a node's configuration, and the group key and state machine that it names.
+
+The offline tools need only the configuration, so groups and machines are imported on demand.
+"""
+
+from __future__ import annotations
 
 import os
 from collections.abc import Coroutine
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
-from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.machines import StateMachine
-from mosaik.replica.identity.config import GroupConfig
-from mosaik.state_machine.protocol.factory import call_named, create_machine
+
+if TYPE_CHECKING:
+    from mosaik.groups import GroupKey
+    from mosaik.machines import StateMachine
+    from mosaik.replica.identity.config import GroupConfig
 
 #: Read if neither ``--config`` nor the environment names a file.
 DEFAULT_FILE: Final = "mosaik.toml"
@@ -34,6 +40,8 @@ def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
 
 def run_setup(config: Config) -> None:
     """Call the application's ``[group] setup``, if it has one."""
+    from mosaik.state_machine.protocol.factory import call_named
+
     if (name := config.group.setup) is None:
         return
     search_working_directory()
@@ -46,6 +54,8 @@ def run_setup(config: Config) -> None:
 
 def load_key(config: Config) -> GroupKey:
     """Return the configured group's key."""
+    from mosaik.groups import GroupKey
+
     if config.group.key_file is None:
         raise ConfigError(
             "the group has no key; create one with `mosaik key generate group.key` and set [group] key_file"
@@ -66,6 +76,8 @@ def load_key_and_machine(config: Config) -> tuple[GroupKey, StateMachine[Any, An
 
 def load_machine(config: Config) -> StateMachine[Any, Any, Any]:
     """Return a new instance of the configured group's state machine."""
+    from mosaik.state_machine.protocol.factory import create_machine
+
     if config.group.machine is not None:
         search_working_directory()
     return create_machine(config.group.machine)
@@ -73,7 +85,9 @@ def load_machine(config: Config) -> StateMachine[Any, Any, Any]:
 
 def load_group(config: Config) -> tuple[GroupConfig, StateMachine[Any, Any, Any]]:
     """Return the parameters, and so the id, with which a node would join the configured group."""
-    from mosaik.discovery.node_tickets import build_validator  # Slow to import.
+    from mosaik.discovery.node_tickets import build_validator
+    from mosaik.groups import ConsensusConfig
+    from mosaik.replica.identity.config import GroupConfig
 
     key, machine = load_key_and_machine(config)
     consensus = ConsensusConfig.from_mapping(config.consensus.settings())
