@@ -9,7 +9,7 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from concurrent.futures import Executor
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
@@ -27,6 +27,8 @@ _THREADS_PER_RESOURCE: Final = 8
 _THREADS_PER_LOOP: Final = 32
 #: By process id and resource, because a forked child has none of the threads.
 _io_executors: Final[WeakValueDictionary[Hashable, LastingExecutor]] = WeakValueDictionary()
+#: True in a task whose loop has nothing else to do, as in an offline tool.
+may_block: Final = ContextVar("may_block", default=False)
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -118,8 +120,10 @@ async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.
     """Like `asyncio.to_thread`, but on mosaik's own threads, which outlast the main thread.
 
     If the caller is cancelled, a function that has started keeps running. Wrap the call in
-    `run_to_completion` to wait for it.
+    `run_to_completion` to wait for it. Where the caller `may_block`, it runs the function itself.
     """
+    if may_block.get():
+        return function(*args, **kwargs)
     bound = partial(copy_context().run, partial(function, *args, **kwargs))
     return await start_in_thread(None, bound)
 

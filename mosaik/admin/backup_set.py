@@ -1,45 +1,56 @@
-"""The backup files that one restore reads, as if they were one."""
+"""The backups that one restore reads, as if they were one."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mosaik.admin.progress import ProgressCallback, ignore_progress
-from mosaik.admin.restore import warn_if_unencrypted
+from mosaik.admin.progress import ProgressCallback, ignore_progress, warn
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
+from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.ids import FAMILY_SIZE
+from mosaik.storage.backup.checked import BackupContents, check_backup
 from mosaik.storage.backup.clock_offset import largest_offset
-from mosaik.storage.backup.format import BackupContents, check_backup
+from mosaik.storage.backup.format import is_encrypted
 
 
-class BackupSet(NamedTuple):
-    """The file that holds each group's log, and what all files hold. The node is that of the first."""
-
-    files: Mapping[bytes, Path]
-    contents: BackupContents
-
-
-def check_backups(paths: Sequence[Path], report: ProgressCallback = ignore_progress) -> BackupSet:
+def check_backups(
+    paths: Sequence[Path], report: ProgressCallback = ignore_progress
+) -> BackupContents:
     """Read and verify backups of different groups. A directory stands for its ``*.backup`` files."""
     if not paths:
         raise ConfigError("there is nothing to restore; name at least one backup")
+    files = [file for each in paths for file in _files_in(each)]
+    return join_backups(_check(file, report) for file in files)
+
+
+def _check(path: Path, report: ProgressCallback) -> BackupContents:
+    contents = check_backup(path, report)
+    if not is_encrypted(path):
+        warn_unencrypted(str(path))
+    return contents
+
+
+def warn_unencrypted(name: str) -> None:
+    """Warn, if there is an encryption key, that a backup was made without one."""
+    if keys_in_use().keys:
+        warn(f"{name} is not encrypted, so the key does not show that it is genuine")
+
+
+def join_backups(backups: Iterable[BackupContents]) -> BackupContents:
+    """Return what backups of different groups hold together. The node is that of the first."""
     parts: list[BackupContents] = []
-    by_family: dict[bytes, Path] = {}
-    files: dict[bytes, Path] = {}
-    for path in [file for each in paths for file in _files_in(each)]:
-        parts.append(contents := check_backup(path, report))
-        warn_if_unencrypted(path)
-        groups = [header.identity.group for header in contents.logs]
-        for group in groups:
-            if other := by_family.get(group[-FAMILY_SIZE:]):
+    by_family: dict[bytes, str] = {}
+    for contents in backups:
+        parts.append(contents)
+        for reader in contents.readers:
+            if other := by_family.get(reader.group[-FAMILY_SIZE:]):
                 raise ConfigError(
-                    f"both {other} and {path} hold group {short(group)}; name one backup of each group"
+                    f"both {other} and {reader.name} hold group {short(reader.group)}; name one backup "
+                    "of each group"
                 )
-        by_family |= {group[-FAMILY_SIZE:]: path for group in groups}
-        files |= dict.fromkeys(groups, path)
+        by_family |= {each.group[-FAMILY_SIZE:]: each.name for each in contents.readers}
     header = replace(
         parts[0].header,
         made_ms=min(each.header.made_ms for each in parts),
@@ -47,9 +58,7 @@ def check_backups(paths: Sequence[Path], report: ProgressCallback = ignore_progr
         hot=all(each.header.hot for each in parts),
         groups=tuple(sorted({group for each in parts for group in each.header.groups})),
     )
-    logs = tuple(log for each in parts for log in each.logs)
-    ends = {group: end for each in parts for group, end in each.ends.items()}
-    return BackupSet(files, BackupContents(header, logs, sum(each.size for each in parts), ends))
+    return BackupContents(header, tuple(reader for each in parts for reader in each.readers))
 
 
 def _files_in(path: Path) -> list[Path]:

@@ -47,7 +47,7 @@ from mosaik.storage.offline import open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
 
 #: Bytes of entries that are read at a time, and written in one transaction.
-_SLICE: Final = 1 << 20
+TRANSACTION_SIZE: Final = 1 << 20
 
 
 def require_finished(headers: Sequence[LogHeader], url: str) -> None:
@@ -73,7 +73,7 @@ def read_entries(
     """Yield the entries in a header's range, verified, in runs of about one megabyte."""
     previous = header.last_pruned
     while previous.index < header.last_id.index:
-        run = log.get_range(previous.index + 1, header.last_id.index, limit=_SLICE)
+        run = log.get_range(previous.index + 1, header.last_id.index, limit=TRANSACTION_SIZE)
         previous = verify_run(previous, run)
         yield run
         report(len(run))

@@ -1,12 +1,12 @@
-"""Turn a continuous backup into ordinary backup files, which every other tool reads.
+"""Download and verify a continuous backup, so that every tool reads it as it reads a backup file.
 
 Theory of operation
 -------------------
 The objects that `plan_path` chooses are copied, as they are, into a local directory. So the members may
 go on merging and expiring. If an object vanishes before it is copied, the bucket is listed again.
 
-The copies are read twice. The first pass verifies them and derives the log's header, which a backup
-file begins with. The second writes the file, encrypted like the chain.
+One pass verifies the copies, and derives the log's header from them. The result reads them again on
+demand; see `mosaik.storage.backup.checked`. They stay encrypted, and nothing else is written.
 
 An object that is corrupt is left out, and the plan is made again. An older base or an overlapping run may
 take its place, or the point may precede it. Otherwise the point is now in a gap, and is refused. If
@@ -14,17 +14,19 @@ two objects contradict each other, all from there on are left out: a restore nev
 """
 
 import asyncio
-import shutil
-from collections.abc import AsyncGenerator, Generator, Sequence
+import errno
+from collections.abc import AsyncIterable, Generator, Sequence
 from contextlib import aclosing, contextmanager, nullcontext, suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from mosaik._util.loops import run_in_thread, run_together
-from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
+from mosaik._system.files import open_movable
+from mosaik._util.loops import run_together
+from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import run_blocking
 from mosaik.consensus import advance_metadata
 from mosaik.errors import (
@@ -32,15 +34,19 @@ from mosaik.errors import (
     CorruptEntry,
     NotRetained,
     SnapshotUnavailable,
+    StorageFull,
     StorageMismatch,
+    StorageUnavailable,
 )
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotMetadata
+from mosaik.primitives.run import Entries, skip_inner_commands
 from mosaik.services.backup.bucket.bucket import (
     Bucket,
     Content,
     ForkedBackup,
+    checksums_at,
     open_bucket,
     run_header_of,
 )
@@ -53,15 +59,15 @@ from mosaik.services.backup.bucket.plan import (
     select_cluster,
     select_groups,
 )
-from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.services.backup.bucket.run_format import RunHeader, reread_run
+from mosaik.storage.backup.checked import BackupContents, LogReader
 from mosaik.storage.backup.clock_offset import (
     has_passed,
     largest_offset,
     measure_offset,
     require_real_time,
 )
-from mosaik.storage.backup.file import write_backup
-from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
+from mosaik.storage.backup.format import BackupHeader, LogHeader, reread_entries, reread_snapshot
 from mosaik.storage.backup.point import Point
 from mosaik.storage.framework.state import log_id_of
 from mosaik.storage.snapshots.file import FileSnapshotStore
@@ -74,7 +80,7 @@ class Selection(NamedTuple):
     """What to fetch of a continuous backup.
 
     Attributes:
-        point: The state that the files must hold. By default it is the newest.
+        point: The state that the objects must hold. By default it is the newest.
         groups: Prefixes of the groups' hex ids. Without any, all durable groups are fetched.
         clusters: Prefixes of hex cluster ids, for the groups that have had several clusters.
         is_single: Refuse to fetch several groups.
@@ -91,10 +97,11 @@ class Selection(NamedTuple):
 
 
 class Fetched(NamedTuple):
-    """One group's backup file, and the newest log time in its continuous backup, even after a gap."""
+    """One group's backup, and the newest log time in its continuous backup, even after a gap."""
 
-    path: Path
+    contents: BackupContents
     end_ms: int
+    is_encrypted: bool
 
 
 def is_url(source: object) -> bool:
@@ -105,7 +112,10 @@ def is_url(source: object) -> bool:
 def fetch_backups(
     url: str, directory: Path, selection: Selection, progress: ProgressTracker = no_progress
 ) -> list[Fetched]:
-    """Write a backup file of each selected group into ``directory``, with the keys in use. Blocks."""
+    """Copy the objects of each selected group into ``directory``, and verify them with the keys in use.
+
+    It blocks. The result can be read for as long as the directory exists.
+    """
 
     async def fetch() -> list[Fetched]:
         bucket = open_bucket(url, keys_in_use().keys)
@@ -198,6 +208,24 @@ def _naming_group(group: str) -> Generator[None]:
         ) from error
 
 
+async def _save(path: Path, blocks: AsyncIterable[bytes]) -> None:
+    """Write a temporary copy. It is not synced, because it does not outlive the process."""
+    try:
+        with open(path, "wb", opener=open_movable) as file:  # noqa: ASYNC230 - the loop may block
+            async for block in blocks:
+                file.write(block)
+    except OSError as error:  # The bucket raises errors of mosaik.
+        kind = (
+            StorageFull
+            if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+            else StorageUnavailable
+        )
+        raise kind(
+            f"the backup cannot be copied into {path.parent}: {error.strerror}. Set TMPDIR to a "
+            "directory with room for it"
+        ) from error
+
+
 class _Unusable(Exception):
     """The first pass has found that these objects cannot be used."""
 
@@ -212,9 +240,9 @@ class _Fetch:
     def __init__(
         self, bucket: Bucket, directory: Path, selection: Selection, progress: ProgressTracker
     ) -> None:
-        self._bucket, self._directory = bucket, directory
+        self._bucket, self._directory = bucket, directory.absolute()
         self._selection, self._progress = selection, progress
-        self._copies = Bucket(FileSnapshotStore(directory.absolute() / "objects"), bucket.keys)
+        self._copies = Bucket(FileSnapshotStore(self._directory), bucket.keys)
         self._copied: set[BackupObject] = set()
 
     async def _find_intact_path(
@@ -248,10 +276,7 @@ class _Fetch:
         path, summary, newest = await self._find_intact_path(objects)
         if self._selection.to_end and path[-1].last < newest.last:
             await self._look_beyond_gap(summary, newest)
-        target = self._directory / f"{newest.chain.group}.backup"
-        await self._write(target, path, summary)
-        await run_in_thread(shutil.rmtree, self._directory / "objects")
-        return Fetched(target, newest.end_ms)
+        return Fetched(self._contents_of(path, summary), newest.end_ms, bool(path[0].chain.key))
 
     async def _require_real_time(self, point: datetime, objects: Sequence[BackupObject]) -> None:
         """Refuse a time if an object from the base before it onwards shows a clock offset.
@@ -304,7 +329,7 @@ class _Fetch:
         async def work() -> None:
             for each in waiting:
                 async with aclosing(self._bucket.watch.get(each.name)) as blocks:
-                    await self._copies.store.put(each.name, blocks)
+                    await _save(self._directory / each.name, blocks)
                 self._copied.add(each)
                 advance(each.last - each.after)
 
@@ -321,6 +346,7 @@ class _Fetch:
         ending_at: dict[int, list[BackupObject]] = {}
         for each in objects:
             ending_at.setdefault(each.last, []).append(each)
+        ends = sorted(ending_at)
 
         def fork_error(one: BackupObject, other: str) -> _Unusable:
             return _Unusable(
@@ -334,12 +360,12 @@ class _Fetch:
                 async with aclosing(self._copies.read_path(path)) as contents:
                     async for stored, content in contents:
                         summary.add(content)
-                        if not isinstance(content, list):
+                        if not isinstance(content, list | Entries):
                             continue
                         advance(len(content))
-                        for entry in content:
-                            for other in ending_at.get(entry.index, ()):
-                                if other.checksum != entry.checksum:
+                        for index, checksum in checksums_at(ends, content):
+                            for other in ending_at[index]:
+                                if other.checksum != checksum:
                                     raise fork_error(other, stored.name)
             except ForkedBackup as error:
                 raise fork_error(error.stored, "the object before it") from error
@@ -363,7 +389,7 @@ class _Fetch:
             f"{newest.end}. Credentials that were revoked in between are valid again; revoke them anew"
         )
 
-    async def _write(self, target: Path, path: Sequence[BackupObject], summary: "_Summary") -> None:
+    def _contents_of(self, path: Sequence[BackupObject], summary: "_Summary") -> BackupContents:
         is_checked = isinstance(self._selection.point, datetime)  # By `_require_real_time`.
         header = replace(
             summary.head,
@@ -371,24 +397,14 @@ class _Fetch:
             url=self._bucket.url,
             clock_offset_ms=0 if is_checked else summary.clock_offset_ms,
         )
-
-        async def encode(advance: ProgressCallback) -> AsyncGenerator[bytes, None]:
-            encoder = BackupEncoder()
-            yield encoder.start(header)
-            yield encoder.log_frame(summary.header())
-            async with aclosing(self._copies.read_path(path)) as contents:
-                async for stored, content in contents:
-                    if isinstance(content, list):
-                        advance(len(content))
-                        yield b"".join(encoder.piece_frames(content))
-                    elif isinstance(content, bytes) and stored == path[0]:
-                        yield b"".join(encoder.piece_frames(content))
-            yield encoder.finish()
-
         keys = self._bucket.keys_of(path[0].chain)
-        with self._progress("assembling", path[-1].last - path[0].after) as advance:
-            async with aclosing(encrypt_backup(keys, encode(advance))) as pieces:
-                await write_backup(target, pieces)
+        snapshot = partial(reread_snapshot, self._directory / path[0].name, keys)
+        sources = [
+            partial(reread_entries if it.is_base else reread_run, self._directory / it.name, keys)
+            for it in path
+        ]
+        reader = LogReader(summary.header(), path[-1].end, self._bucket.url, snapshot, sources)
+        return BackupContents(header, (reader,))
 
 
 class _Summary:
@@ -413,14 +429,14 @@ class _Summary:
                 self._metadata = (
                     content.snapshot.metadata if content.snapshot else SnapshotMetadata()
                 )
-        elif isinstance(content, list):
+        elif isinstance(content, list | Entries):
             self._add_entries(self._metadata, content)
         elif header := run_header_of(content):
             self._add_header(header)
 
     def _add_entries(self, metadata: SnapshotMetadata, entries: Sequence[Entry[Any]]) -> None:
         starts = self._term_starts
-        for entry in entries:
+        for entry in skip_inner_commands(entries):
             metadata = advance_metadata(metadata, entry)
             if not starts or starts[-1][1] != entry.term:
                 starts.append((entry.index, entry.term))

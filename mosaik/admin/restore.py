@@ -30,7 +30,7 @@ lacks are recorded first, so that the node does not start them empty (`mosaik.st
 """
 
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -38,6 +38,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.admin.copy import (
+    TRANSACTION_SIZE,
     activate_logs,
     begin_log,
     complete_log,
@@ -58,7 +59,7 @@ from mosaik.admin.rewind import Rewind
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, UnexpectedStore
-from mosaik.primitives.encryption import keys_in_use, using_keys
+from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import FAMILY_SIZE, Digest
@@ -71,14 +72,9 @@ from mosaik.primitives.membership import (
     configuration_codec,
     next_store_id,
 )
-from mosaik.storage.backup.format import (
-    BackupContents,
-    LogHeader,
-    is_encrypted,
-    read_runs,
-    read_snapshot,
-    read_snapshot_chunks,
-)
+from mosaik.primitives.run import Entries, Run, runs_of
+from mosaik.storage.backup.checked import BackupContents, LogReader
+from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.pages import delete_pages
 from mosaik.storage.data_dir.retired_keys import KeyFloor
@@ -213,8 +209,7 @@ def kept_settings(configuration: Configuration | None) -> GroupSettings | None:
 
 def restore_log(
     store: Store,
-    backup: Path,
-    header: LogHeader,
+    backup: LogReader,
     peer: bytes,
     files: SnapshotFiles,
     *,
@@ -224,6 +219,7 @@ def restore_log(
     report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Restore one log of a backup as a new replica, quarantined. Return its header, for `activate_logs`."""
+    header = backup.header
     restored = as_new_replica(rewind.header if rewind else header, peer, replaces)
     if new_cluster:
         force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
@@ -231,9 +227,9 @@ def restore_log(
     log = begin_log(store, restored)
     delete_pages(files.data_dir, restored.identity.group)
     if restored.count:
-        for run in rewind.runs(backup) if rewind else read_runs(backup, header):
-            log.append(run)
-            report(len(run))
+        for entries in _gather(rewind.read_entries(backup) if rewind else backup.read_entries()):
+            log.append(entries)
+            report(len(entries))
     if new_cluster:
         settings = reconfigured_settings(log, restored.snapshot, restored)
         time_ms = rewind.time_ms if rewind else last_time_ms(log, restored.snapshot)
@@ -243,13 +239,27 @@ def restore_log(
         if new_cluster:
             cluster_id = restored.hard_state.cluster_id
             metadata = msgspec.structs.replace(ref.metadata, cluster_id=cluster_id)
-            chunks = read_snapshot_chunks(backup, header)
-            ref = files.write(restored.identity, ref.last_included, metadata, chunks)
+            ref = files.relabel(restored.identity, ref, metadata, backup.read_snapshot())
         else:
-            ref = files.write_raw(restored.identity, ref, read_snapshot(backup, header))
+            ref = files.write_raw(restored.identity, ref, backup.read_snapshot())
         restored = msgspec.structs.replace(restored, snapshot=ref)
     complete_log(log, restored)
     return restored
+
+
+def _gather(sequences: Iterable[Sequence[Entry[Any]]]) -> Iterator[Entries[Any]]:
+    """Join consecutive entries up to the size of a transaction. A quiet group ships many small runs."""
+    runs: list[Run] = []
+    size = 0
+    for entries in sequences:
+        added = runs_of(entries)
+        runs += added
+        size += sum(run.size for run in added)
+        if size >= TRANSACTION_SIZE:
+            yield Entries(runs)
+            runs, size = [], 0
+    if runs:
+        yield Entries(runs)
 
 
 class RestoreResult(NamedTuple):
@@ -264,12 +274,6 @@ class RestoreResult(NamedTuple):
     logs: list[LogHeader]
     snapshots: str = ""
     missing: Sequence[bytes] = ()
-
-
-def warn_if_unencrypted(backup: Path) -> None:
-    """Warn if there is an encryption key, but the backup was made without one."""
-    if keys_in_use().keys and not is_encrypted(backup):
-        warn(f"{backup} is not encrypted, so the key does not show that it is genuine")
 
 
 def select_new_clusters(
@@ -298,7 +302,6 @@ def select_new_clusters(
 
 
 def restore_store(
-    backup: Path | Mapping[bytes, Path],
     contents: BackupContents,
     url: str,
     *,
@@ -311,13 +314,11 @@ def restore_store(
 ) -> RestoreResult:
     """Add a backup's logs to a new or existing store, with a new replica id for each, and verify them.
 
-    ``backup`` is the file that holds ``contents``, or the file of each group.
     A node key is created in ``data_dir`` if there is none. Without a directory, the store belongs to
     the node that was backed up. Each of ``new_clusters`` starts with this node as the only voter.
     Those with one of ``rewinds`` start from its point.
     """
     groups = [header.identity.group for header in contents.logs]
-    paths = dict.fromkeys(groups, backup) if isinstance(backup, Path) else backup
     plans = {each.header.identity.group: each for each in rewinds}
     require_file_owner(url, data_dir=data_dir)
     if data_dir is not None:
@@ -331,7 +332,7 @@ def restore_store(
         store = open_storage(url, peer=peer, data_dir=data_dir)
     with closing(store):
         redacted = store.describe().url
-        others = [each.group for each in store.logs() if each.group not in paths]
+        others = [each.group for each in store.logs() if each.group not in groups]
         if others and data_dir is None and store.shared.is_remote:
             # A write without the watermark voids its marks, and so would hide a rollback of those logs.
             raise ConfigError(
@@ -355,16 +356,15 @@ def restore_store(
             logs = [
                 restore_log(
                     store,
-                    paths[header.identity.group],
-                    header,
+                    backup,
                     peer,
                     files,
-                    new_cluster=header.identity.group in new_clusters,
-                    rewind=plans.get(header.identity.group),
-                    replaces=_expected_store_id(data_dir, header),
+                    new_cluster=backup.group in new_clusters,
+                    rewind=plans.get(backup.group),
+                    replaces=_expected_store_id(data_dir, backup.header),
                     report=advance,
                 )
-                for header in contents.logs
+                for backup in contents.readers
             ]
 
     # Reopen the store, to verify what a node will actually find.

@@ -1,26 +1,25 @@
 """Everything that a restore does before it writes: fetch, verify, select the groups and find the point."""
 
 import os
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from mosaik.admin.backup_set import check_backups
+from mosaik.admin.backup_set import check_backups, join_backups, warn_unencrypted
 from mosaik.admin.fetch import Selection, fetch_backups, is_url
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.admin.restore import select_new_clusters
 from mosaik.admin.rewind import Rewind, RewindReport, plan_rewinds, report_whole
 from mosaik.errors import ConfigError
-from mosaik.storage.backup.format import BackupContents
+from mosaik.storage.backup.checked import BackupContents
 from mosaik.storage.backup.point import Moment, Point
 
 
 class RestorePlan(NamedTuple):
     """The arguments of `restore_store`."""
 
-    files: Mapping[bytes, Path]
     contents: BackupContents
     new_clusters: list[bytes]
     rewinds: list[Rewind]
@@ -33,13 +32,10 @@ class RestorePlan(NamedTuple):
     def reports(self) -> list[RewindReport]:
         """Return the point of each group: first those with a rewind, then the others. Reads the files."""
         rewound = {each.group for each in self.rewinds}
-        whole = [log for log in self.contents.logs if log.identity.group not in rewound]
+        whole = [each for each in self.contents.readers if each.group not in rewound]
         return [
             *(each.report for each in self.rewinds),
-            *(
-                report_whole(self.files[it.identity.group], it, self.contents.header)
-                for it in whole
-            ),
+            *(report_whole(each, self.contents.header) for each in whole),
         ]
 
 
@@ -57,7 +53,7 @@ def plan_restore(
 ) -> Generator[RestorePlan]:
     """Plan the restore of backup files, or of the continuous backup at one URL, with the keys in use.
 
-    The files that are fetched from a URL last as long as the block. ``groups`` and ``clusters`` are
+    The objects that are fetched from a URL last as long as the block. ``groups`` and ``clusters`` are
     prefixes of hex ids. Of a URL, only ``groups`` are restored; of files, the others join their existing
     clusters. Without ``to_end``, the revocations after ``until`` are not fetched.
     """
@@ -76,18 +72,22 @@ def plan_restore(
             "entries again"
         )
     with TemporaryDirectory(prefix="mosaik-") if url else nullcontext("") as directory:
-        paths, end_ms = [Path(each) for each in sources], dict[Path, int]()
-        if url is not None:
+        end_ms: dict[bytes, int] = {}
+        if url is None:
+            with progress("checking the backup", None) as advance:
+                contents = check_backups([Path(each) for each in sources], advance)
+        else:
             is_single = isinstance(until, int) or (new_cluster and not groups and not all_groups)
             selection = Selection(until, groups, clusters, is_single, to_end)
-            end_ms = dict(fetch_backups(url, Path(directory), selection, progress))
-            paths = [*end_ms]
-        with progress("checking the backup", None) as advance:
-            files, contents = check_backups(paths, advance)
+            fetched = fetch_backups(url, Path(directory), selection, progress)
+            contents = join_backups(each.contents for each in fetched)
+            end_ms = {group: each.end_ms for each in fetched for group in each.contents.ends}
+            if not all(each.is_encrypted for each in fetched):
+                warn_unencrypted(contents.readers[0].name)
         chosen = select_new_clusters(contents, groups, all_groups=all_groups) if new_cluster else []
         rewinds = [
             # Log time must not go back, even if a gap hides the end of the log.
-            each._replace(time_ms=max(each.time_ms, end_ms.get(files[each.group], 0)))
-            for each in plan_rewinds(files, contents, chosen, until, progress)
+            each._replace(time_ms=max(each.time_ms, end_ms.get(each.group, 0)))
+            for each in plan_rewinds(contents, chosen, until, progress)
         ]
-        yield RestorePlan(files, contents, chosen, rewinds)
+        yield RestorePlan(contents, chosen, rewinds)

@@ -16,10 +16,9 @@ Three things must not go back:
 * **Retired group keys.** They are in the log's header, which every restore honors.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
@@ -31,13 +30,13 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.access import MAX_REVOKED, access_codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
+from mosaik.primitives.run import skip_inner_commands
 from mosaik.primitives.session_header import SessionOp
+from mosaik.storage.backup.checked import BackupContents, LogReader
 from mosaik.storage.backup.clock_offset import require_real_time
 from mosaik.storage.backup.format import (
-    BackupContents,
     BackupHeader,
     LogHeader,
-    read_runs,
     truncate_header,
 )
 from mosaik.storage.backup.point import Moment, Point, require_retained
@@ -73,12 +72,13 @@ class RewindReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Rewind(NamedTuple):
-    """The plan for one log: its entries up to ``report.index``, and then ``revocations``.
+    """The plan for one log: its entries up to ``kept``, and then ``revocations``.
 
     ``header`` describes the result, and ``time_ms`` is the log time at which it continues.
     """
 
     header: LogHeader
+    kept: LogId
     revocations: list[Entry[Any]]
     time_ms: int
     report: RewindReport
@@ -92,17 +92,14 @@ class Rewind(NamedTuple):
         """The last entry that is kept."""
         return Moment(self.report.index, round(self.report.time.timestamp() * 1000))
 
-    def runs(self, backup: Path) -> Iterator[list[Entry[Any]]]:
+    def read_entries(self, backup: LogReader) -> Iterator[Sequence[Entry[Any]]]:
         """Yield the entries of the resulting log."""
-        for run in read_runs(backup, self.header):
-            if kept := [entry for entry in run if entry.index <= self.report.index]:
-                yield kept
+        yield from backup.read_entries(self.kept)
         if self.revocations:
             yield self.revocations
 
 
 def plan_rewinds(
-    files: Mapping[bytes, Path],
     contents: BackupContents,
     new_clusters: Collection[bytes],
     until: Point | None,
@@ -111,22 +108,19 @@ def plan_rewinds(
     """Return a plan for each of ``new_clusters``, or none without a point. May raise `NotRetained`."""
     if until is None:
         return []
-    headers = [header for header in contents.logs if header.identity.group in new_clusters]
-    if len(headers) > 1 and isinstance(until, int):
+    logs = [each for each in contents.readers if each.group in new_clusters]
+    if len(logs) > 1 and isinstance(until, int):
         raise ConfigError(
-            f"each of the {len(headers)} groups has its own indices; give --until a time, or select "
+            f"each of the {len(logs)} groups has its own indices; give --until a time, or select "
             "one group"
         )
-    with progress("finding the point", sum(header.count for header in headers)) as advance:
-        return [
-            _plan(files[each.identity.group], each, contents.header, until, advance)
-            for each in headers
-        ]
+    with progress("finding the point", sum(each.header.count for each in logs)) as advance:
+        return [_plan(each, contents.header, until, advance) for each in logs]
 
 
-def report_whole(backup: Path, header: LogHeader, head: BackupHeader) -> RewindReport:
+def report_whole(log: LogReader, head: BackupHeader) -> RewindReport:
     """Return the report of a log of which nothing is left out."""
-    return _plan(backup, header, head, header.last_id.index, ignore_progress).report
+    return _plan(log, head, log.header.last_id.index, ignore_progress).report
 
 
 class _Position:
@@ -165,14 +159,14 @@ class _LeftOut:
                     self.payloads.append(entry.payload)
 
 
-def _plan(
-    backup: Path, header: LogHeader, head: BackupHeader, until: Point, advance: ProgressCallback
-) -> Rewind:
+def _plan(log: LogReader, head: BackupHeader, until: Point, advance: ProgressCallback) -> Rewind:
+    header = log.header
     kept, last, left_out = _Position(header), _Position(header), _LeftOut()
     first = kept.moment
-    for run in read_runs(backup, header):
-        advance(len(run))
-        for entry in run:
+    for entries in log.read_entries():
+        advance(len(entries))
+        is_cut = Moment(entries[-1].index, entries[-1].time_ms).is_after(until)
+        for entry in entries if is_cut else skip_inner_commands(entries):
             if entry.index <= last.id.index:  # The snapshot includes it.
                 continue
             last.advance(entry)
@@ -202,7 +196,8 @@ def _plan(
 def _continue_from(
     end: _Position, header: LogHeader, payloads: list[bytes], time_ms: int, report: RewindReport
 ) -> Rewind:
-    header = truncate_header(header, end.id)
+    kept = end.id
+    header = truncate_header(header, kept)
     revocations: list[Entry[Any]] = []
     for payload in payloads:
         term, index, checksum = end.id
@@ -215,4 +210,4 @@ def _continue_from(
         first_command=end.metadata.first_command,
     )
     header = replace(header, hard_state=hard_state, last_id=end.id)
-    return Rewind(header, revocations, time_ms, report)
+    return Rewind(header, kept, revocations, time_ms, report)

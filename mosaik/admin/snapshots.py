@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from mosaik._system.paths import from_url_path
+from mosaik._util.loops import may_block
 from mosaik._util.threads import LastingExecutor
 from mosaik.admin.progress import warn
 from mosaik.encoding.digest import short
@@ -164,16 +165,17 @@ class SnapshotFiles:
 
         self._run(identity, check)
 
-    def write(
+    def relabel(
         self,
         identity: LogIdentity,
-        last_included: LogId,
+        ref: SnapshotRef,
         metadata: SnapshotMetadata,
-        chunks: Iterable[bytes],
+        blocks: Iterable[bytes],
     ) -> SnapshotRef:
-        """Store a new snapshot; see `SnapshotArchive.write`."""
+        """Store the bytes of any node's snapshot with other metadata; see `SnapshotArchive.relabel`."""
         return self._store(
-            identity, lambda archive: archive.write(last_included, metadata, _stream(chunks))
+            identity,
+            lambda archive: archive.relabel(identity.group, ref, metadata, _stream(blocks)),
         )
 
     def write_raw(
@@ -185,11 +187,11 @@ class SnapshotFiles:
     def rewrite(
         self, old: LogIdentity, ref: SnapshotRef, new: LogIdentity, metadata: SnapshotMetadata
     ) -> SnapshotRef:
-        """Store a snapshot's chunks again, with another group or metadata. The old file stays."""
+        """Store a snapshot again, with another group or metadata. The old file stays."""
 
         async def write(archive: SnapshotArchive) -> SnapshotRef:
-            async with self.open(old) as source, aclosing(source.read(ref)) as chunks:
-                return await archive.write(ref.last_included, metadata, chunks)
+            async with self.open(old) as source, aclosing(source.read_raw(ref)) as blocks:
+                return await archive.relabel(old.group, ref, metadata, blocks)
 
         return self._store(new, write)
 
@@ -303,6 +305,7 @@ def run_blocking(function: Callable[[], Awaitable[T]]) -> T:
     """Run an async function on an event loop of its own, even if this thread is running one."""
 
     async def main() -> T:
+        may_block.set(True)  # A thread for each block would cost more than decoding it.
         return await function()
 
     try:

@@ -220,10 +220,9 @@ def _restore(
         to_end=False,
         progress=progress_bar,
     ) as plan:
-        (log,) = [each for each in plan.contents.logs if each.identity.group == group.group_id]
+        (log,) = [each for each in plan.contents.readers if each.group == group.group_id]
         restore_store(
-            plan.files,
-            plan.contents._replace(logs=(log,)),
+            plan.contents._replace(readers=(log,)),
             _STORE,
             data_dir=Path(config.network.data_dir or ""),
             new_clusters=plan.new_clusters,
@@ -231,7 +230,7 @@ def _restore(
             allow_group_access=config.network.allow_group_access,
             progress=progress_bar,
         )
-    return log.hard_state.cluster_id, plan.points[log.identity.group]
+    return log.header.hard_state.cluster_id, plan.points[log.group]
 
 
 async def _start(config: Config, group: GroupConfig, machine: StateMachine[Any, Any, Any]) -> None:

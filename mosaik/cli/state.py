@@ -34,6 +34,7 @@ from mosaik.errors import DialCause, DialError, GroupTerminated, StorageUnavaila
 from mosaik.state import RowChange, State, StateReader
 from mosaik.state.export.directory import check_target
 from mosaik.state.export.formats import WRITERS
+from mosaik.state.reader import CheckedStateReader
 from mosaik.state.text import key_text, to_json, value_text
 from mosaik.storage.backup.point import Point, format_time, parse_point
 
@@ -219,7 +220,7 @@ def _open(
         selection = Selection(point, groups, clusters, is_single=True, from_oldest=history)
         with TemporaryDirectory(prefix="mosaik-") as directory:
             (fetched,) = fetch_backups(backup, Path(directory), selection, progress_bar)
-            yield read(fetched.path)
+            yield CheckedStateReader(fetched.contents, progress_bar)
         return
     reader = read(backup, group=group)
     if not reader.is_committed:

@@ -17,8 +17,9 @@ from mosaik.client.operator import Operator, find_groups
 from mosaik.client.settings import Settings
 from mosaik.errors import StorageMismatch, StorageUnavailable
 from mosaik.primitives.ids import FAMILY_SIZE, Digest
+from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.file import backup_path
-from mosaik.storage.backup.format import check_backup, is_encrypted
+from mosaik.storage.backup.format import is_encrypted
 from mosaik.storage.backup.point import Moment
 
 

@@ -369,7 +369,6 @@ class Operator:
                 reports = plan.reports()
                 if not dry_run:
                     restore_store(
-                        plan.files,
                         plan.contents,
                         url,
                         data_dir=Path(data_dir),

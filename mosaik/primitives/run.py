@@ -35,9 +35,9 @@ are computed again only if a stored run fails it, to name the corrupt ones
 from __future__ import annotations
 
 import struct
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, groupby
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast, overload
 from zlib import crc32
@@ -67,6 +67,8 @@ _HEAD: Final = struct.Struct(">BBHIQQQI")
 _INDEX_LIMIT: Final = 1 << 64
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 _first: Final = attrgetter("first")
+_last: Final = attrgetter("last")
+_kind_and_term: Final = attrgetter("kind", "term")
 _encoded: Final = attrgetter("encoded")
 _encode_payloads: Final = msgspec.msgpack.Encoder().encode
 _decode_payloads: Final = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -173,8 +175,15 @@ class Entries(Sequence[Entry[C]]):
             return runs[bisect_right(runs, chosen, key=_first) - 1].entry(chosen, self._decode)
         if chosen.step != 1 or not chosen:
             return list(self)[at] if chosen else []
-        first, last = chosen[0], chosen[-1]
-        parts = [run.part(first, last) for run in runs if run.last >= first and run.first <= last]
+        return self.between(chosen[0], chosen[-1])
+
+    def between(self, first: int, last: int) -> Entries[C]:
+        """Return those with an index from ``first`` to ``last``, which must not be less than ``first``."""
+        runs = self.runs
+        start, stop = bisect_left(runs, first, key=_last), bisect_right(runs, last, key=_first)
+        parts = [*runs[start:stop]]
+        for end in (0, -1) if parts else ():
+            parts[end] = parts[end].part(first, last)
         return Entries(parts, self._decode)
 
     def __eq__(self, other: object) -> bool:
@@ -286,6 +295,17 @@ def runs_of(entries: Iterable[Entry[Any]]) -> Sequence[Run]:
     return runs
 
 
+def skip_inner_commands(entries: Sequence[Entry[Any]]) -> Iterator[Entry[Any]]:
+    """Yield the entries, except each command between two others of its term.
+
+    Those tell nothing about a log's terms, configurations and versions, or about its end.
+    """
+    for (kind, _), group in groupby(runs_of(entries), _kind_and_term):
+        stretch = Entries[Any]([*group])
+        is_long = kind is EntryKind.COMMAND and len(stretch) > 2
+        yield from (stretch[0], stretch[-1]) if is_long else stretch
+
+
 def _run_of_one(entry: Entry[Any]) -> Run:
     head = (entry.index, entry.index, entry.term, entry.kind, entry.time_ms, entry.previous)
     return Run(*head, [entry.payload], (entry.checksum,), entry.sealed, len(entry.sealed))
@@ -302,20 +322,17 @@ def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
     encoded = blob[offset : offset + size]
     if len(encoded) < size:
         raise Corruption(expected or first, f"truncated: {len(encoded)} of {size} bytes")
-    body = memoryview(encoded)[HEADER_SIZE:]
+    body = encoded[HEADER_SIZE:]
     if crc32(body, crc32(encoded[:36])) != checksum:
         raise Corruption(expected or first, "its checksum does not match its content")
     if expected and first != expected:
         raise Corruption(expected, f"entry {first} is stored at its position")
     kind = _KINDS.get(number)
     if kind is not None and version == SEAL_VERSION and not count:
-        payloads = [encoded[HEADER_SIZE:]]
-        return Run(
-            first, first, term, kind, time_ms, previous, payloads, (checksum,), encoded, size
-        )
+        return Run(first, first, term, kind, time_ms, previous, [body], (checksum,), encoded, size)
     if kind is None or version != RUN_VERSION:
         raise Corruption(first, f"sealed in an unknown format (version {version}, kind {number})")
-    checksums, payloads, size = _decode_body(body, first, count)
+    checksums, payloads, size = _decode_body(memoryview(body), first, count)
     last = first + count - 1
     return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded, size)
 
@@ -346,16 +363,17 @@ def decode_runs(blob: bytes, *, first: int = 0) -> list[Run]:
     The first record that fails raises `Corruption`.
     """
     runs: list[Run] = []
-    offset = 0
-    while offset < len(blob):
-        run = decode_run(blob, offset, expected=runs[-1].last + 1 if runs else first)
-        if runs:
-            before = runs[-1]
+    offset, end = 0, len(blob)
+    before: Run | None = None
+    while offset < end:
+        run = decode_run(blob, offset, expected=first)
+        if before is not None:
             if run.previous != before.checksums[-1]:
                 raise Corruption(run.first, "it does not continue the entry before it")
             if run.term < before.term or run.time_ms < before.time_ms:
                 raise Corruption(run.first, "its term or time is lower than the preceding entry's")
         runs.append(run)
+        before, first = run, run.last + 1
         offset += len(run.encoded)
     return runs
 

@@ -1,12 +1,12 @@
 """`StateReader`: the state and the history of a `Machine` in a backup."""
 
 import os
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable
 from contextlib import closing
 from datetime import datetime
-from itertools import chain, islice
+from itertools import chain
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, cast
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
@@ -21,11 +21,9 @@ from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of, no_rows_error
 from mosaik.state.state import State
+from mosaik.storage.backup.checked import BackupContents, LogReader, check_backup
 from mosaik.storage.backup.clock_offset import require_real_time
-from mosaik.storage.backup.format import LogHeader, check_backup, read_runs, read_snapshot_chunks
 from mosaik.storage.backup.point import Moment, parse_point, require_retained
-
-T = TypeVar("T")
 
 
 class StateReader:
@@ -60,18 +58,20 @@ class StateReader:
         encryption_key: EncryptionKey | None = None,
         progress: ProgressTracker = no_progress,
     ) -> None:
-        self._path = Path(backup)
         if not isinstance(cast("object", encryption_key), EncryptionKey | None):
             raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
-        self._keys = (encryption_key,) if encryption_key else keys_in_use().keys
+        keys = (encryption_key,) if encryption_key else keys_in_use().keys
+        with using_keys(keys), progress("checking the backup", None) as advance:
+            contents = check_backup(Path(backup), advance)
+        self._open(contents, group.hex() if isinstance(group, bytes) else group, progress)
+
+    def _open(self, contents: BackupContents, group: str, progress: ProgressTracker) -> None:
+        self._log = _select(contents.readers, group)
         self._progress = progress
-        with using_keys(self._keys), progress("checking the backup", None) as advance:
-            contents = check_backup(self._path, advance)
-        self._log = _select(contents.logs, group.hex() if isinstance(group, bytes) else group)
-        snapshot = self._log.snapshot
-        self.first_index: Final[int] = snapshot.last_included.index if snapshot else 1
-        self.last_index: Final[int] = self._log.last_id.index
-        self.is_committed: Final[bool] = contents.header.hot
+        header = self._log.header
+        self.first_index: int = header.snapshot.last_included.index if header.snapshot else 1
+        self.last_index: int = header.last_id.index
+        self.is_committed: bool = contents.header.hot
         self._current_ms = contents.header.current_ms
         self._clock_offset_ms = contents.clock_offset_ms
 
@@ -126,32 +126,35 @@ class StateReader:
     def _names_from(self, replay: Replay) -> dict[str, str]:
         """Return the stored name for each name that an attribute has had. The last use of a name counts."""
         names = replay.attributes.names()
-        with closing(read_runs(self._path, self._log)) as runs:
-            for entry in chain.from_iterable(self._decrypted(runs)):
+        with closing(self._log.read_entries()) as runs:
+            for entry in chain.from_iterable(runs):
                 if entry.index > replay.moment.index and (spec := machine_spec_of(entry)):
                     names |= Attributes(Rows(), spec).names()
         return names
 
     def _restore(self) -> Replay:
-        chunks = read_snapshot_chunks(self._path, self._log)
+        chunks = self._log.read_chunks()
         with self._progress("loading the snapshot", None), closing(chunks):
-            return Replay(self._log.snapshot, self._decrypted(chunks))
+            return Replay(self._log.header.snapshot, chunks)
 
     def _entries(self, replay: Replay) -> Generator[Entry[Any], None, None]:
         covered = replay.moment.index
-        runs = read_runs(self._path, self._log)
-        with self._progress("reading the log", self._log.count) as advance, closing(runs):
-            for run in self._decrypted(runs):
+        runs = self._log.read_entries()
+        with self._progress("reading the log", self._log.header.count) as advance, closing(runs):
+            for run in runs:
                 yield from (entry for entry in run if entry.index > covered)
                 advance(len(run))
 
-    def _decrypted(self, pieces: Iterator[T]) -> Iterator[T]:
-        with using_keys(self._keys):  # Only the first read looks for the key.
-            return chain([*islice(pieces, 1)], pieces)
+
+class CheckedStateReader(StateReader):
+    """A `StateReader` for one group of a backup that was verified already, such as a continuous one."""
+
+    def __init__(self, contents: BackupContents, progress: ProgressTracker = no_progress) -> None:  # pyright: ignore[reportMissingSuperCall]
+        self._open(contents, "", progress)
 
 
-def _select(logs: Iterable[LogHeader], prefix: str) -> LogHeader:
-    by_group = {log.identity.group: log for log in logs}
+def _select(logs: Iterable[LogReader], prefix: str) -> LogReader:
+    by_group = {log.group: log for log in logs}
     if len(by_group) > 1 and not prefix:
         raise ConfigError(
             f"the backup holds several groups: {', '.join(map(short, by_group))}; select one with "

@@ -21,7 +21,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.machines import Counter
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.data_dir.unrestored import Unrestored
 from tests.groups.fakes import fast
 from tests.groups.test_group import CounterGroup

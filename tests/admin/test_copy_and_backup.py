@@ -35,12 +35,11 @@ from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, SnapshotR
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, Store, open_storage
+from mosaik.storage.backup.checked import LogReader, check_backup
 from mosaik.storage.backup.file import backup_path, write_backup
 from mosaik.storage.backup.format import (
     BackupHeader,
     LogHeader,
-    check_backup,
-    read_backup,
     read_header,
     stream_backup,
     truncate_header,
@@ -184,6 +183,11 @@ async def make_backup(source: Store, path: Path) -> LogHeader:
     return header
 
 
+def only_log(backup: Path) -> LogReader:
+    (log,) = check_backup(backup).readers
+    return log
+
+
 async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: Path) -> None:
     log = bootstrapped(source)
     path = tmp_path / "log.backup"
@@ -193,7 +197,7 @@ async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: P
     found = check_backup(path)
     assert found.header == HEADER
     assert found.logs == (header,)
-    runs = [piece for piece in read_backup(path) if isinstance(piece, list)]
+    runs = found.readers[0].read_entries()
     assert [entry for run in runs for entry in run] == log.get_range(0, 9999)
 
 
@@ -209,8 +213,8 @@ async def test_backup_holds_and_restores_two_logs(
     path = tmp_path / "log.backup"
     await write_backup(path, stream(*headers))
     assert check_backup(path).logs == tuple(header for header, _ in headers)
-    for header, _ in headers:
-        restore_log(destination, path, header, PEER, NO_FILES)
+    for log in check_backup(path).readers:
+        restore_log(destination, log, PEER, NO_FILES)
     assert destination.log(IDENTITY).get_range(0, 9999) == first.get_range(0, 9999)
 
 
@@ -330,11 +334,13 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
     source: Store, durable_backend: str, tmp_path: Path
 ) -> None:
     log = bootstrapped(source)
-    header = await make_backup(source, tmp_path / "backup")
+    await make_backup(source, tmp_path / "backup")
     for attempt in ("there", "reopened"):
         store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            activate_logs(store, [restore_log(store, tmp_path / "backup", header, PEER, NO_FILES)])
+            activate_logs(
+                store, [restore_log(store, only_log(tmp_path / "backup"), PEER, NO_FILES)]
+            )
         restored = store.log(IDENTITY)
         hard_state = restored.hard_state
         assert hard_state.store != ME.store
@@ -357,9 +363,9 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
 
 async def test_restore_can_assign_the_log_to_another_peer(source: Store, tmp_path: Path) -> None:
     bootstrapped(source)
-    header = await make_backup(source, tmp_path / "backup")
+    await make_backup(source, tmp_path / "backup")
     with closing(open_storage("memory", peer=OTHER)) as store:
-        made = restore_log(store, tmp_path / "backup", header, OTHER, NO_FILES)
+        made = restore_log(store, only_log(tmp_path / "backup"), OTHER, NO_FILES)
         assert store.logs() == [made.identity]
         assert made.identity.peer == OTHER
 
@@ -370,9 +376,9 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     log = bootstrapped(source)
     log.write(WriteBatch(reset_to=LogId(), entries=log.get_range(1, 1)))
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, bootstrapped=0)))
-    header = await make_backup(source, tmp_path / "backup")
+    await make_backup(source, tmp_path / "backup")
     activate_logs(
-        destination, [restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES)]
+        destination, [restore_log(destination, only_log(tmp_path / "backup"), PEER, NO_FILES)]
     )
     restored = destination.log(IDENTITY)
     assert restored.last() == (0, 0)
@@ -381,7 +387,7 @@ async def test_log_that_was_never_bootstrapped_is_restored_empty(
     )
     with closing(open_storage("memory", peer=PEER)) as empty:
         with pytest.raises(ConfigError, match="never bootstrapped"):
-            restore_log(empty, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
+            restore_log(empty, only_log(tmp_path / "backup"), PEER, NO_FILES, new_cluster=True)
         assert not empty.logs()
 
 
@@ -390,7 +396,9 @@ async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
 ) -> None:
     log = bootstrapped(source)
     header = await make_backup(source, tmp_path / "backup")
-    header = restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
+    header = restore_log(
+        destination, only_log(tmp_path / "backup"), PEER, NO_FILES, new_cluster=True
+    )
     activate_logs(destination, [header])
     restored = destination.log(IDENTITY)
     hard_state = restored.hard_state
@@ -410,6 +418,6 @@ async def test_restore_as_new_cluster_refuses_abandoned_cluster(
 ) -> None:
     log = bootstrapped(source)
     log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, abandon=1000)))
-    header = await make_backup(source, tmp_path / "backup")
+    await make_backup(source, tmp_path / "backup")
     with pytest.raises(ConfigError, match="being abandoned"):
-        restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
+        restore_log(destination, only_log(tmp_path / "backup"), PEER, NO_FILES, new_cluster=True)

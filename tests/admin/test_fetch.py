@@ -27,8 +27,9 @@ from mosaik.services.backup.bucket import plan
 from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
-from mosaik.state import StateReader
-from mosaik.storage.backup.format import BackupHeader, check_backup
+from mosaik.state.reader import CheckedStateReader
+from mosaik.storage.backup.checked import check_backup
+from mosaik.storage.backup.format import BackupHeader
 from mosaik.storage.backup.point import Moment
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.admin.test_rewind import Notes, entries_of
@@ -113,7 +114,7 @@ class Shipped:
         """Return the number of notes at a point."""
         with TemporaryDirectory() as directory:
             (fetched,) = fetch_backups(self.url, Path(directory), Selection(point, **options))
-            return StateReader(fetched.path).state(point).count("texts")
+            return CheckedStateReader(fetched.contents).state(point).count("texts")
 
     async def restore(self, until: Any = None, **options: Any) -> int:
         """Return the number of notes in a node that starts from a restore."""
@@ -310,7 +311,7 @@ async def test_key_that_a_later_run_retires_stays_retired(shipped: Shipped) -> N
     await shipped.bucket.put_run(RunHeader(own.group, own.cluster_id, key_floor=3), entries)
     selection = Selection(shipped.index(1), to_end=True)
     (fetched,) = fetch_backups(shipped.url, shipped.directory, selection)
-    assert check_backup(fetched.path).logs[0].key_floor == 3
+    assert fetched.contents.logs[0].key_floor == 3
 
 
 @pytest.mark.real_time
@@ -373,10 +374,13 @@ async def test_memory_of_merging_and_fetching_is_far_below_the_size_of_the_backu
     try:
         await bucket.merge(runs)
         (fetched,) = fetch_backups(url, tmp_path, Selection())
+        (copy,) = fetched.contents.readers
+        size = sum(map(len, copy.read_chunks()))
+        size += sum(len(entry.sealed) for entries in copy.read_entries() for entry in entries)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak < fetched.path.stat().st_size / 4
+    assert peak < size / 4
 
 
 async def merge_a_run_with_a_clock_offset(shipped: Shipped) -> None:
@@ -399,7 +403,7 @@ async def test_time_is_refused_until_a_base_follows_a_clock_offset(shipped: Ship
     assert shipped.fetch(shipped.time(10)) == 10
     (fetched,) = fetch_backups(shipped.url, shipped.directory, Selection(shipped.index(7)))
     with pytest.raises(NotRetained, match="Name an index"):
-        StateReader(fetched.path).state(shipped.time(3))
+        CheckedStateReader(fetched.contents).state(shipped.time(3))
 
 
 async def test_merge_that_keeps_the_last_header_hides_a_clock_offset(

@@ -19,7 +19,7 @@ from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.services.server.operations import Revoke
-from mosaik.storage.backup.format import check_backup, read_runs
+from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.groups.fakes import KEY
 from tests.replica.snapshots.harness import ONE, QUICK, VALUE, AnyGroup, fill, join, running
@@ -51,7 +51,7 @@ async def restore(backup: Path, node: Path, until: Any, **options: Any) -> Rewin
 
 
 def entries_of(backup: Path) -> list[Entry[Any]]:
-    return [entry for run in read_runs(backup, check_backup(backup).logs[0]) for entry in run]
+    return [entry for run in check_backup(backup).readers[0].read_entries() for entry in run]
 
 
 def revoked(group: AnyGroup) -> frozenset[str]:

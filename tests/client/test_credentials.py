@@ -52,7 +52,7 @@ from mosaik.replica.sessions.session_table import CachedResult, Skipped
 from mosaik.services.server import admission, operator_protocol, wire
 from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.services.server.wire import Kind, Outcome, Reply, Request
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.transport import CloseReason, Link, MemoryHub
 from tests.client.member import ALONE, KEY, Member, member
 from tests.client.test_limits import close_code, frame, raw_link, receive
@@ -539,7 +539,7 @@ async def test_revocations_and_callers_survive_a_snapshot_a_restart_and_a_restor
         new_clusters = [node.group.id]
     contents, restored = check_backup(backup), tmp_path / "restored"
     await asyncio.to_thread(
-        restore_store, backup, contents, "sqlite", data_dir=restored, new_clusters=new_clusters
+        restore_store, contents, "sqlite", data_dir=restored, new_clusters=new_clusters
     )
     for directory in (tmp_path / "first", restored):
         async with durable(directory) as node:

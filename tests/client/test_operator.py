@@ -37,7 +37,7 @@ from mosaik.replica.bonds import statuses
 from mosaik.services.backup.online import stream_group
 from mosaik.services.server import acceptor, operations
 from mosaik.services.server import operator_protocol as wire
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.contract import CloseReason, Link
 from tests.client.member import ALONE, KEY, Member, member
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
@@ -374,7 +374,7 @@ async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
         last = await node.group.execute(Map.Insert("larger than the window", bytes(5 << 20)))
         path, size = await operator.backup(tmp_path)
     contents = check_backup(Path(path))
-    assert (contents.size, contents.logs[0].last_id.index) == (size, last)
+    assert (Path(path).stat().st_size, contents.logs[0].last_id.index) == (size, last)
     assert contents.logs[0].snapshot is not None
 
 

@@ -51,6 +51,7 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sqlite import wal as sqlite_wal
 from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.framework.format import metadata, segments, watermark
@@ -290,9 +291,8 @@ def wals() -> Iterator[bytes]:
 
 
 def restore(data: bytes) -> None:
-    contents = backup.check_backup(FILE.with_content(data))
-    for log in contents.logs:
-        for run in backup.read_runs(FILE.with_content(data), log):
+    for log in check_backup(FILE.with_content(data)).readers:
+        for run in log.read_entries():
             assert split_sealed(join_sealed(run)) == run
 
 
@@ -329,7 +329,7 @@ def backups() -> Iterator[bytes]:
     result += backup._frame(backup._ENTRIES, join_sealed([first, second]))
     end = backup.BackupTrailer(2, blake3(result).digest())
     result += backup._frame(backup._TRAILER, backup._trailer_codec.encode(end))
-    backup.check_backup(FILE.with_content(result))
+    check_backup(FILE.with_content(result))
     yield result
 
 

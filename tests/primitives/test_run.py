@@ -33,6 +33,7 @@ from mosaik.primitives.run import (
     join_runs,
     runs_of,
     seal_runs,
+    skip_inner_commands,
 )
 
 COMMAND = EntryKind.COMMAND
@@ -155,3 +156,15 @@ def test_part_does_not_give_a_valid_crc_to_a_payload_that_changed_in_memory() ->
     [run] = seal_runs(EntryKind.COMMAND, 1, 1, 0, [b"a", b"b", b"c"], 0)
     run.payloads[1] = b"x"
     assert decode_runs(run.part(2, 3).encoded)[0].payloads == [b"b", b"c"]
+
+
+def test_skip_inner_commands_keeps_other_kinds_and_both_ends_of_each_term() -> None:
+    runs: list[Run] = []
+    for kind, term, count in (
+        *((COMMAND, 1, 3), (COMMAND, 1, 1), (COMMAND, 2, 3)),
+        *((EntryKind.MIGRATION, 2, 3), (COMMAND, 2, 1)),
+    ):
+        last, checksum = (runs[-1].last, runs[-1].checksums[-1]) if runs else (0, 0)
+        runs += seal_runs(kind, last + 1, term, 1, [b""] * count, checksum)
+    kept = skip_inner_commands(Entries[Any](runs))
+    assert [entry.index for entry in kept] == [1, 4, 5, 7, 8, 9, 10, 11]

@@ -21,7 +21,7 @@ from mosaik.collections import Dict
 from mosaik.machines import Counter, StateMachine
 from mosaik.replica.snapshots import digests
 from mosaik.state_machine.protocol.events import EventRequest
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.memory import MemoryHub
 from tests.etcd.support import Failed, connect, members
 from tests.groups.fakes import KEY, fast
@@ -214,9 +214,7 @@ async def test_fenced_store_is_served_only_after_restore_as_new_cluster(cluster:
         backup = back_up_store("sqlite", cluster.root / "backup", data_dir=cluster.root / "0")
         contents = check_backup(backup.path)
         for n, new in (3, []), (4, [backup.logs[0].identity.group]):
-            restore_store(
-                backup.path, contents, "sqlite", data_dir=cluster.root / str(n), new_clusters=new
-            )
+            restore_store(contents, "sqlite", data_dir=cluster.root / str(n), new_clusters=new)
         assert inspect_store(cluster.url(3)).logs[0].fenced
 
     await asyncio.to_thread(restore)

@@ -23,13 +23,8 @@ from mosaik.primitives.session_header import split_effects
 from mosaik.state.attributes import Attributes
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of
-from mosaik.storage.backup.format import (
-    LogHeader,
-    check_backup,
-    is_backup,
-    read_runs,
-    read_snapshot_chunks,
-)
+from mosaik.storage.backup.checked import LogReader, check_backup
+from mosaik.storage.backup.format import is_backup
 from mosaik.storage.framework.maintenance import inspect_log, list_groups
 from mosaik.storage.framework.verify import Finding
 from mosaik.storage.offline import open_offline
@@ -54,8 +49,7 @@ def open_logs(
 ) -> Generator[dict[bytes, Callable[[], DumpedLog]]]:
     """Open a backup or a store, and give what opens the log of each group."""
     if os.path.isfile(source) and is_backup(path := Path(source)):
-        logs = check_backup(path).logs
-        yield {log.identity.group: partial(_in_backup, path, log) for log in logs}
+        yield {log.group: partial(_in_backup, log) for log in check_backup(path).readers}
         return
     if _is_missing_file(source):
         raise ConfigError(f"{source} does not exist; name a backup file or the URL of a store")
@@ -79,7 +73,8 @@ def _is_missing_file(source: str) -> bool:
     return all(backend.scheme != source for backend in list_backends())
 
 
-def _in_backup(path: Path, log: LogHeader) -> DumpedLog:
+def _in_backup(reader: LogReader) -> DumpedLog:
+    log = reader.header
     base = log.snapshot if log.last_pruned.index else None
 
     def read(first: int | None, last: int | None) -> Iterator[Item]:
@@ -87,14 +82,14 @@ def _in_backup(path: Path, log: LogHeader) -> DumpedLog:
         last = log.last_id.index if last is None else last
         if base is not None and first <= (pruned := min(last, log.last_pruned.index)):
             yield PrunedRange(first, pruned, base.name)
-        for entry in chain.from_iterable(read_runs(path, log)):
+        for entry in chain.from_iterable(reader.read_entries()):
             if entry.index > last:
                 return
             if entry.index >= first:
                 yield entry
 
     def read_base(_: SnapshotRef) -> Iterator[bytes]:
-        return read_snapshot_chunks(path, log)
+        return reader.read_chunks()
 
     return DumpedLog(read, base, read_base)
 

@@ -292,7 +292,6 @@ def restore(
         if plan.new_clusters and not yes:
             _confirm_new_clusters(plan)
         result = restore_store(
-            plan.files,
             plan.contents,
             url,
             data_dir=data_dir,

@@ -42,12 +42,11 @@ from collections.abc import (
     Generator,
     Iterable,
     Iterator,
-    Mapping,
     Sequence,
 )
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import AbstractAsyncContextManager, aclosing, contextmanager
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, BinaryIO, Final, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -72,15 +71,14 @@ from mosaik.primitives.encryption import (
     block_context,
     encrypt_stream,
     in_blocks,
-    keys_in_use,
     require_key,
 )
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.old_release import old_data_error
 from mosaik.primitives.position import Count
+from mosaik.primitives.run import Entries, runs_of
 from mosaik.storage.backup.clock_offset import infer_offset, largest_offset, measure_offset
-from mosaik.storage.backup.point import Moment
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.framework.format.metadata import refuse_later_log_format
 from mosaik.storage.framework.log import GroupLog
@@ -285,15 +283,15 @@ def no_snapshot_error(identity: LogIdentity, pruned: int) -> SnapshotUnavailable
 
 
 def _frame(kind: int, body: bytes) -> bytes:
-    rest = bytes([kind]) + body
-    return _FRAME_HEADER.pack(len(body), crc32(rest), kind) + body
+    return _FRAME_HEADER.pack(len(body), _checksum(kind, body), kind) + body
+
+
+def _checksum(kind: int, body: bytes) -> int:
+    return crc32(body, crc32(bytes([kind])))
 
 
 class BackupEncoder:
-    """The frames of one backup: `start`, then `log` for each log, and then `finish`.
-
-    `log_frame` and `piece_frames` take the place of `log` for a log that is in no store.
-    """
+    """The frames of one backup: `start`, then `log` for each log, and then `finish`."""
 
     def __init__(self) -> None:
         self._digest = blake3()
@@ -311,11 +309,11 @@ class BackupEncoder:
         open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
     ) -> AsyncGenerator[bytes, None]:
         _require_snapshot(header)
-        yield self.log_frame(header)
+        yield self._log_frame(header)
         if (ref := header.snapshot) is not None:
             identity = header.identity
             async with open_archive(identity) as archive, aclosing(archive.read_raw(ref)) as blocks:
-                decoder = _decoder(identity, ref, archive.store.url)
+                decoder = snapshot_decoder(identity, ref, archive.store.url)
                 async for block in blocks:
                     await run_in_thread(functools.partial(_decode_block, decoder, block))
                     for frame in self._snapshot_frames(block):
@@ -330,21 +328,13 @@ class BackupEncoder:
         if previous != header.last_id:
             raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
-    def log_frame(self, header: LogHeader) -> bytes:
-        """Return the frame that begins a log."""
-        return self._hashed(_frame(_LOG, _log_codec.encode(header)))
-
-    def piece_frames(self, piece: bytes | list[Entry[Any]]) -> Iterator[bytes]:
-        """Yield the next bytes of a snapshot, or the entries that follow it. Neither is verified."""
-        if isinstance(piece, bytes):
-            yield from self._snapshot_frames(piece)
-        else:
-            yield self._entries_frame(piece)
-
     def finish(self) -> bytes:
         return _frame(
             _TRAILER, _trailer_codec.encode(BackupTrailer(self._count, self._digest.digest()))
         )
+
+    def _log_frame(self, header: LogHeader) -> bytes:
+        return self._hashed(_frame(_LOG, _log_codec.encode(header)))
 
     def _snapshot_frames(self, block: bytes) -> Iterator[bytes]:
         for start in range(0, len(block), _SLICE):
@@ -396,7 +386,8 @@ def _require_snapshot(header: LogHeader) -> None:
         raise no_snapshot_error(header.identity, header.last_pruned.index)
 
 
-def _decoder(identity: LogIdentity, ref: SnapshotRef, url: str = "") -> Decoder:
+def snapshot_decoder(identity: LogIdentity, ref: SnapshotRef, url: str = "") -> Decoder:
+    """Return a decoder that accepts only this snapshot of a log."""
     return Decoder(ref.name, url=url, group=bytes(identity.group), expected=ref)
 
 
@@ -412,85 +403,53 @@ def _decode_block(decoder: Decoder, block: bytes) -> None:
 Piece = BackupHeader | LogHeader | bytes | list[Entry[Any]] | BackupTrailer
 
 
-class BackupContents(NamedTuple):
-    """A summary of a backup that was verified completely. ``ends`` has the last entry of each group."""
+@contextmanager
+def open_backup(path: Path, keys: Keys, offset: int = 0) -> Generator[Callable[[int], bytes]]:
+    """Yield a function that reads so many bytes of a backup's plaintext, from ``offset`` on.
 
-    header: BackupHeader
-    logs: tuple[LogHeader, ...]
-    size: int
-    ends: Mapping[bytes, Moment]
-
-    @property
-    def clock_offset_ms(self) -> int:
-        """The clock offset that the backup shows."""
-        ends = [each.time_ms for each in self.ends.values()]
-        # On a running node, the other logs grow while the first is read.
-        return self.header.offset_at(max(ends[:1] if self.header.hot else ends, default=0))
-
-
-def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:
-    """Read and verify a whole backup, and ``report`` the number of entries in each run."""
-    headers: list[BackupHeader] = []
-    logs: list[LogHeader] = []
-    ends: dict[bytes, Moment] = {}
-    for piece in read_backup(path):
-        if isinstance(piece, BackupHeader):
-            headers.append(piece)
-        elif isinstance(piece, LogHeader):
-            logs.append(piece)
-            time_ms = piece.snapshot.metadata.time_ms if piece.snapshot else 0
-            ends[piece.identity.group] = Moment(piece.last_pruned.index, time_ms)
-        elif isinstance(piece, list):
-            ends[logs[-1].identity.group] = Moment(piece[-1].index, piece[-1].time_ms)
-            if report is not None:
-                report(len(piece))
-    return BackupContents(headers[0], tuple(logs), path.stat().st_size, ends)
-
-
-def read_runs(path: Path, header: LogHeader) -> Generator[list[Entry[Any]]]:
-    """Yield the entries of one log of a backup, in runs. Raises the same errors as `check_backup`."""
-    return (piece for piece in _read_log(path, header) if isinstance(piece, list))
-
-
-def read_snapshot(path: Path, header: LogHeader) -> Iterator[bytes]:
-    """Yield the stored bytes of one log's snapshot. Raises the same errors as `check_backup`."""
-    return (piece for piece in _read_log(path, header) if isinstance(piece, bytes))
-
-
-def read_snapshot_chunks(path: Path, header: LogHeader) -> Generator[bytes]:
-    """Yield the chunks of one log's snapshot. Raises the same errors as `check_backup`."""
-    if header.snapshot is not None:
-        decoder = _decoder(header.identity, header.snapshot)
-        for block in read_snapshot(path, header):
-            decoder.feed(block)
-            while decoder.has_record():
-                yield from decoder.record()
-        decoder.finish()
-
-
-def _read_log(path: Path, header: LogHeader) -> Iterator[Piece]:
-    selected = False
-    for piece in read_backup(path):
-        if isinstance(piece, LogHeader):
-            selected = piece.identity.group == header.identity.group
-        elif selected:
-            yield piece
-
-
-def read_backup(path: Path) -> Iterator[Piece]:
-    """Yield the decoded frames of a backup in order, each after it has been verified.
-
-    The backup is known to be complete only after the last frame. Raises the same errors as
-    `check_backup`.
+    A run of a continuous backup is encrypted in the same way. Errors in the block get the file's name.
     """
     try:
         with path.open("rb") as file:
-            read = _decrypting(file, path) if is_encrypted(path) else file.read
-            yield from _Reader(read, str(path)).pieces()
-    except InvalidSnapshot as error:
+            if file.read(len(_ENCRYPTED_MAGIC)) == _ENCRYPTED_MAGIC:
+                yield _decrypting(file, path, keys, offset)
+            else:
+                file.seek(offset)
+                yield file.read
+    except (CodecError, InvalidSnapshot) as error:
         raise CorruptEntry(0, f"the backup {path} is corrupt: {error}") from error
     except OSError as error:
         raise StorageUnavailable(f"the backup {path} cannot be read: {error.strerror}") from error
+
+
+def reread_snapshot(path: Path, keys: Keys, offset: int = _PREAMBLE.size) -> Generator[bytes]:
+    """Yield the stored bytes of the snapshot of the first log from ``offset`` on, without a check."""
+    with open_backup(path, keys, offset) as read:
+        for kind, body in _frames_of_log(read):
+            if kind != _SNAPSHOT:
+                return
+            yield body
+
+
+def reread_entries(path: Path, keys: Keys, offset: int = _PREAMBLE.size) -> Generator[Entries[Any]]:
+    """Yield the entries of the first log from ``offset`` on. Each sequence is verified by itself."""
+    with open_backup(path, keys, offset) as read:
+        for kind, body in _frames_of_log(read):
+            if kind == _ENTRIES and body:
+                yield Entries(runs_of(split_sealed(body)))
+
+
+def _frames_of_log(read: Callable[[int], bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield the kind and the body of the frames that belong to the next log header."""
+    has_begun = False
+    while len(header := read(_FRAME_HEADER.size)) == _FRAME_HEADER.size:
+        length, _, kind = _FRAME_HEADER.unpack(header)
+        if length > _MAX_FRAME or (has_begun and kind not in (_SNAPSHOT, _ENTRIES)):
+            return
+        body = read(length)
+        if has_begun:
+            yield kind, body
+        has_begun = has_begun or kind == _LOG
 
 
 def is_backup(path: Path) -> bool:
@@ -505,14 +464,16 @@ def is_encrypted(path: Path) -> bool:
         return file.read(len(_ENCRYPTED_MAGIC)) == _ENCRYPTED_MAGIC
 
 
-def _decrypting(file: BinaryIO, path: Path) -> Callable[[int], bytes]:
-    """Return a function that reads the plaintext of an encrypted backup, with one of the keys in use."""
+def _decrypting(file: BinaryIO, path: Path, keys: Keys, offset: int) -> Callable[[int], bytes]:
+    """Return a function that reads the plaintext of an encrypted backup, from ``offset`` on."""
+    file.seek(0)
     preamble = file.read(_ENCRYPTED_PREAMBLE.size).ljust(_ENCRYPTED_PREAMBLE.size)
     _, key_id, _, checksum = _ENCRYPTED_PREAMBLE.unpack(preamble)
     if crc32(preamble[:-4]) != checksum:
         raise CorruptEntry(0, f"the backup {path} is corrupt: its preamble fails its checksum")
-    key = require_key(keys_in_use().keys, key_id.hex(), f"the backup {path}")
-    unread, number, has_ended = bytearray(), 0, False
+    key = require_key(keys, key_id.hex(), f"the backup {path}")
+    unread, number, has_ended = bytearray(), offset // BLOCK_SIZE, False
+    file.seek(number * (BLOCK_SIZE + OVERHEAD), os.SEEK_CUR)
 
     def read(size: int) -> bytes:
         nonlocal number, has_ended
@@ -525,11 +486,12 @@ def _decrypting(file: BinaryIO, path: Path) -> Callable[[int], bytes]:
             number, has_ended = number + 1, len(block) < BLOCK_SIZE
         return _take(unread, size)
 
+    read(offset % BLOCK_SIZE)
     return read
 
 
 def _take(unread: bytearray, size: int) -> bytes:
-    data = bytes(unread[:size])
+    data = bytes(memoryview(unread)[:size])
     del unread[:size]
     return data
 
@@ -586,7 +548,7 @@ class BackupDecoder:
 
     def __init__(self, name: str) -> None:
         self._unread = bytearray()
-        self._pieces = _Reader(functools.partial(_take, self._unread), name).pieces()
+        self._pieces = BackupReader(functools.partial(_take, self._unread), name).pieces()
         self._start = _PREAMBLE.size
 
     def feed(self, block: bytes) -> Iterator[Piece]:
@@ -606,10 +568,16 @@ class BackupDecoder:
         return self._pieces
 
 
-class _Reader:
-    """A single verifying pass over a backup file."""
+class BackupReader:
+    """A single verifying pass over a backup file.
+
+    Attributes:
+        frame_offset: Where the frame of the last piece begins in the plaintext.
+    """
 
     def __init__(self, read: Callable[[int], bytes], name: str) -> None:
+        self.frame_offset = 0
+        self._next_offset = _PREAMBLE.size
         self._read = read
         self._name = name
         self._digest = blake3()
@@ -619,6 +587,7 @@ class _Reader:
         self._snapshot: Decoder | None = None
 
     def pieces(self) -> Iterator[Piece]:
+        """Yield each frame once it is verified. The backup is known to be complete only after the last."""
         self._read_preamble()
         kind, body = self._frame()
         if kind != _HEADER:
@@ -667,11 +636,13 @@ class _Reader:
         body = self._read(length)
         if len(body) < length:
             raise self._corrupt("it is truncated")
-        if crc32(bytes([kind]) + body) != checksum:
+        if _checksum(kind, body) != checksum:
             raise self._corrupt("a frame fails its checksum")
         if kind != _TRAILER:
             self._digest.update(header)
             self._digest.update(body)
+        self.frame_offset = self._next_offset
+        self._next_offset += len(header) + length
         return kind, body
 
     def _decode(self, codec: Codec[T], body: bytes) -> T:
@@ -701,7 +672,7 @@ class _Reader:
         if ref is not None and ref.last_included.index > header.last_id.index:
             raise self._corrupt("a log ends before its snapshot")
         self._log, self._last_id = header, header.last_pruned
-        self._snapshot = None if ref is None else _decoder(header.identity, ref)
+        self._snapshot = None if ref is None else snapshot_decoder(header.identity, ref)
         return header
 
     def _finish_log(self) -> None:

@@ -162,13 +162,20 @@ def _check_entries(
 
     A read checks only a run's CRC, which does not show that its entries were intact when it was encoded.
     """
-    for run in runs_of(entries):
-        for index in run.mismatches():
-            yield Finding(index, index, "its checksum does not match its content")
-        indices = range(run.first, min(run.last, last) + 1)
-        if indices and log.term_at(indices[0]) == log.term_at(indices[-1]) == run.term:
+    runs = runs_of(entries)
+    first, end = runs[0].first, runs[-1].last
+    # Terms never decrease, so the two ends show whether the metadata has one term for all.
+    only_term = (
+        log.term_at(first) if end <= last and log.term_at(first) == log.term_at(end) else None
+    )
+    for run in runs:
+        # The CRC of a lone entry is its own checksum. But at either end, the read may have cut it from a run.
+        if run.first != run.last or run.first in (first, end):
+            for index in run.mismatches():
+                yield Finding(index, index, "its checksum does not match its content")
+        if run.term == only_term:
             continue
-        for index in indices:
+        for index in range(run.first, min(run.last, last) + 1):
             if (term := log.term_at(index)) != run.term:
                 yield Finding(
                     index, index, f"it has term {run.term}, the log's metadata says {term}"

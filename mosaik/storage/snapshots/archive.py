@@ -114,6 +114,33 @@ class SnapshotArchive:
             await self.watch.put(name, checked)
         return msgspec.structs.replace(ref, name=name)
 
+    async def relabel(
+        self,
+        group: bytes,
+        ref: SnapshotRef,
+        metadata: SnapshotMetadata,
+        blocks: AsyncIterable[bytes],
+    ) -> SnapshotRef:
+        """Store the bytes of the snapshot ``ref`` of ``group`` as one of this group, with other metadata.
+
+        They must have the digest in ``ref``, and are not decompressed. Only `verify` shows that they can be.
+        """
+        decoder = Decoder(ref.name, url=self.store.url, group=group, expected=ref)
+        encoder = Encoder(Header(self._group, ref.last_included, metadata))
+
+        async def copy() -> AsyncGenerator[bytes, None]:
+            yield encoder.start()
+            async for block in blocks:
+                decoder.feed(block)
+                while decoder.has_record():
+                    yield await run_in_thread(decoder.copy_record, encoder)
+            decoder.finish()
+
+        name = self._name(ref.last_included, os.urandom(8))
+        async with aclosing(copy()) as records:
+            await self.watch.put(name, records)
+        return encoder.ref(name)
+
     async def read(self, ref: SnapshotRef) -> AsyncGenerator[bytes, None]:
         """Yield the chunks that were passed to `write`. `InvalidSnapshot` may follow some of them."""
         decoder = self._decoder(ref.name, ref)

@@ -89,7 +89,7 @@ class Encoder:
         """Return the beginning of the file."""
         preamble = _PREAMBLE.pack(MAGIC, VERSION)
         self._stored.add(preamble)
-        return preamble + self._record(_HEADER, _header_codec.encode(self._header))
+        return preamble + self.record(_HEADER, _header_codec.encode(self._header))
 
     def add(self, chunk: object) -> None:
         """Queue a chunk without copying it. It must be `bytes`: a mutable buffer could change meanwhile."""
@@ -122,20 +122,21 @@ class Encoder:
         plain = b"".join(parts)
         self._pending_size -= len(plain)
         self._plain.add(plain)
-        return self._record(_BLOCK, self._compressor.compress(plain))
+        return self.record(_BLOCK, self._compressor.compress(plain))
 
     def finish(self) -> bytes:
         """Return the rest of the file."""
         rest = b""
         while self._pending_size:
             rest += self.block()
-        return rest + self._record(_END, _TOTALS.pack(self._plain.size, self._plain.digest()))
+        return rest + self.record(_END, _TOTALS.pack(self._plain.size, self._plain.digest()))
 
     def ref(self, name: str) -> SnapshotRef:
         """Return the reference to the finished file."""
         return _ref(self._header, name, self._stored)
 
-    def _record(self, kind: bytes, payload: bytes) -> bytes:
+    def record(self, kind: bytes, payload: bytes) -> bytes:
+        """Return the file's next record."""
         head = _RECORD.pack(kind, len(payload))
         self._stored.add(head)
         self._stored.add(payload)
@@ -189,6 +190,39 @@ class Decoder:
 
     def record(self) -> list[bytes]:
         """Decode the next record, and return the chunks that it completes."""
+        kind, payload = self._take_record()
+        if kind == _BLOCK:
+            return self._read_block(payload)
+        if kind == _HEADER:
+            self._read_header(payload)
+        else:
+            self._read_end(payload)
+        return []
+
+    def copy_record(self, encoder: Encoder) -> bytes:
+        """Instead of `record`, return the next record for a file that ``encoder`` has started.
+
+        A block stays compressed. The header is only checked, because the other file has its own.
+        """
+        kind, payload = self._take_record()
+        if kind == _HEADER:
+            self._read_header(payload)
+            return b""
+        self._has_ended = kind == _END
+        return encoder.record(kind, payload)
+
+    def finish(self) -> SnapshotRef:
+        """Check that the file is complete, and return the reference to it."""
+        if self._header is None or not self._has_ended:
+            size = self._stored.size + len(self._input)
+            raise self._invalid(f"is truncated: it ends after {size} bytes")
+        ref, expected = _ref(self._header, self._name, self._stored), self._expected
+        if expected is not None and (ref.size, ref.digest) != (expected.size, expected.digest):
+            raise self._invalid("is not the expected file: its size or digest differs")
+        return ref
+
+    def _take_record(self) -> tuple[bytes, bytes]:
+        """Return the kind and the payload of the next record, if it is intact and in its place."""
         offset = self._stored.size
         kind, length = _RECORD.unpack_from(self._input)
         payload = self._take(_RECORD.size + length)[_RECORD.size :]
@@ -203,26 +237,10 @@ class Decoder:
             raise self._invalid(f"is longer than the expected {self._expected.size} bytes")
         if kind not in ((_HEADER,) if self._header is None else (_BLOCK, _END)):
             raise self._invalid(f"is corrupt: the record at byte {offset} is out of place")
-        if kind == _BLOCK:
-            return self._read_block(payload)
-        if kind == _HEADER:
-            self._read_header(payload)
-        else:
-            self._read_end(payload)
-        return []
-
-    def finish(self) -> SnapshotRef:
-        """Check that the file is complete, and return the reference to it."""
-        if self._header is None or not self._has_ended:
-            size = self._stored.size + len(self._input)
-            raise self._invalid(f"is truncated: it ends after {size} bytes")
-        ref, expected = _ref(self._header, self._name, self._stored), self._expected
-        if expected is not None and (ref.size, ref.digest) != (expected.size, expected.digest):
-            raise self._invalid("is not the expected file: its size or digest differs")
-        return ref
+        return kind, payload
 
     def _take(self, size: int) -> bytes:
-        data = bytes(self._input[:size])
+        data = bytes(memoryview(self._input)[:size])
         del self._input[:size]
         self._stored.add(data)
         return data

@@ -22,6 +22,7 @@ from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
 from mosaik.storage import LogIdentity
 from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import LogHeader, read_header
 from mosaik.storage.framework.store import EngineStore
@@ -144,8 +145,8 @@ def test_backup_uses_older_snapshot_and_fails_without_one(
     spoil(how, newer)
     file = back_up(node)
     assert f"Using the snapshot {older.name} instead" in capsys.readouterr().err
-    (header,) = backup.check_backup(file).logs
-    assert b"".join(backup.read_snapshot(file, header)) == older.read_bytes()
+    (log,) = check_backup(file).readers
+    assert b"".join(log.read_snapshot()) == older.read_bytes()
     file.unlink()
     spoil(how, older)
     assert main(["log", "backup", node.url, str(file)]) == 1
@@ -163,7 +164,7 @@ def test_backup_ignores_snapshot_that_leaves_a_gap(tmp_path: Path) -> None:
 def test_backup_of_unpruned_log_needs_no_snapshot(tmp_path: Path) -> None:
     node = Node(tmp_path / "node").fill(0, (60,))
     spoil("missing", *node.files())
-    (header,) = backup.check_backup(back_up(node)).logs
+    (header,) = check_backup(back_up(node)).logs
     assert (header.count, header.snapshot) == (LAST, None)
 
 
@@ -197,9 +198,9 @@ def write_without_snapshot(node: Node, *, named: bool = True) -> Path:
 
 def test_check_backup_refuses_pruned_log_without_snapshot_data(node: Node) -> None:
     with pytest.raises(SnapshotUnavailable, match="has no snapshot"):
-        backup.check_backup(write_without_snapshot(node, named=False))
+        check_backup(write_without_snapshot(node, named=False))
     with pytest.raises(CorruptEntry, match="is truncated"):
-        backup.check_backup(write_without_snapshot(node))
+        check_backup(write_without_snapshot(node))
 
 
 def test_restore_creates_nothing_without_place_for_snapshot(

@@ -15,7 +15,6 @@ from mosaik.machines import Counter
 from mosaik.services.backup.bucket.bucket import open_bucket
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.clock_offset import measure_offset
-from mosaik.storage.backup.format import check_backup
 from tests.services.backup.bucket.logs import CLUSTER, GROUP, Log
 from tests.support.members import Member, Members
 from tests.waiting import until
@@ -80,8 +79,8 @@ async def test_paused_host_refuses_times_only_until_log_time_has_caught_up(tmp_p
 
     def fetch(seconds: int) -> int:
         selection = Selection(datetime.fromtimestamp(seconds, UTC))
-        (fetched,) = fetch_backups(bucket.url, tmp_path / str(seconds), selection)
-        return check_backup(fetched.path).clock_offset_ms
+        (fetched,) = fetch_backups(bucket.url, tmp_path, selection)
+        return fetched.contents.clock_offset_ms
 
     with pytest.raises(NotRetained, match="200 s behind"):
         await asyncio.to_thread(fetch, 300)

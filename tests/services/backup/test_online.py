@@ -15,7 +15,7 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.snapshots import inventory
 from mosaik.services.backup import online as online_backup
 from mosaik.services.backup.online import stream_group
-from mosaik.storage.backup.format import check_backup, read_backup
+from mosaik.storage.backup.checked import check_backup
 from tests.groups.fakes import FakeStore, World
 from tests.groups.test_group import close_all, join
 from tests.replica.log.test_storage_faults import Fault, formed
@@ -25,7 +25,7 @@ from tests.waiting import until
 
 def last_of(path: Path) -> int:
     """Return the last index in a backup."""
-    return max(piece[-1].index for piece in read_backup(path) if isinstance(piece, list))
+    return max(entries[-1].index for entries in check_backup(path).readers[0].read_entries())
 
 
 async def test_backup_on_lagging_node_catches_up_first(world: World, tmp_path: Path) -> None:

@@ -34,7 +34,7 @@ from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.encryption import using_keys
 from mosaik.storage import Batch, open_storage
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.checked import check_backup
 from tests.groups.fakes import KEY as GROUP_KEY
 from tests.groups.fakes import fast
 from tests.storage.snapshots.s3_server import s3_url, serve_s3

@@ -325,3 +325,14 @@ def test_verify_finds_an_entry_that_was_corrupt_before_its_run_was_encoded(tmp_p
         ] == [(4, 4)]
         with pytest.raises(CorruptEntry, match="entry 4 "):
             store.verify(log)
+
+
+def test_scan_checks_the_own_checksum_of_an_entry_that_its_read_cuts_from_a_run(
+    tmp_path: Path,
+) -> None:
+    written = list(ENTRIES)
+    written[2] = replace(written[2], sealed=flipped(written[2].sealed, HEADER_SIZE))
+    with closing(open_disk(Disk(), tmp_path)) as store:
+        log = store.log(identity())
+        log.append(written)
+        assert [each.first for each in scan_entries(log, 3, 3, None)] == [3]

@@ -154,14 +154,7 @@ class Bucket:
     async def read_path(
         self, path: Sequence[BackupObject]
     ) -> AsyncGenerator[tuple[BackupObject, Content], None]:
-        """Like `read` for each object of a `path_from`, but yield each entry only once, in a list."""
-        async with aclosing(self._read_path(path)) as contents:
-            async for stored, content in contents:
-                yield stored, [*content] if isinstance(content, Entries) else content
-
-    async def _read_path(
-        self, path: Sequence[BackupObject]
-    ) -> AsyncGenerator[tuple[BackupObject, Content], None]:
+        """Like `read` for each object of a `path_from`, but yield each entry only once."""
         index, checksum = path[0].after, path[0].previous
         for stored in path:
             async with aclosing(self.read(stored)) as contents:
@@ -200,7 +193,7 @@ class Bucket:
         header = replace(headers[-1], clock_offset_ms=offset_ms)
         encoder, end = RunEncoder(), path[-1]
 
-        async with aclosing(self._read_path(path)) as contents:
+        async with aclosing(self.read_path(path)) as contents:
             batches = _only_entries(contents)
             first = await anext(batches)
 
@@ -245,9 +238,7 @@ class Bucket:
         async with aclosing(self.read(merged)) as contents:
             async for content in contents:
                 if isinstance(content, Entries):
-                    first, last = content[0].index, content[-1].index
-                    found = ends[bisect_left(ends, first) : bisect_right(ends, last)]
-                    unseen -= {(index, content[index - first].checksum) for index in found}
+                    unseen -= {*checksums_at(ends, content)}
         others = [each for each in runs if each != merged]
         await self.delete(each for each in others if (each.last, each.checksum) not in unseen)
         return [each for each in others if (each.last, each.checksum) in unseen]
@@ -272,6 +263,13 @@ def run_header_of(content: Content) -> RunHeader | None:
         group = content.identity.group
         return RunHeader(group, state.cluster_id, content.key_floor, state.log_format)
     return content if isinstance(content, RunHeader) else None
+
+
+def checksums_at(indices: Sequence[int], entries: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
+    """Return each of the sorted indices that ``entries`` hold, with its checksum."""
+    first, last = entries[0].index, entries[-1].index
+    found = indices[bisect_left(indices, first) : bisect_right(indices, last)]
+    return [(index, entries[index - first].checksum) for index in found]
 
 
 def _after(entries: list[Entry[Any]] | Entries[Any], index: int) -> list[Entry[Any]] | Entries[Any]:

@@ -1,4 +1,4 @@
-"""The bytes of a run, before encryption. This module does no I/O.
+"""The bytes of a run, before encryption.
 
 ::
 
@@ -10,7 +10,8 @@ the entries' checksums form a chain, and the object's name has both of its ends.
 """
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -18,11 +19,13 @@ import zstandard
 
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
+from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import MAX_ENTRY_SIZE, Corruption, Entry
 from mosaik.primitives.hard_state import LOG_FORMAT
 from mosaik.primitives.position import Count
 from mosaik.primitives.run import Entries, decode_runs
 from mosaik.services.backup.bucket.names import CONTINUOUS_FORMAT
+from mosaik.storage.backup.format import open_backup
 
 _PREAMBLE: Final = struct.pack(">4sH", b"MSKR", CONTINUOUS_FORMAT)
 _LENGTH: Final = struct.Struct(">I")
@@ -81,10 +84,12 @@ class RunEncoder:
 class RunDecoder:
     """Turns the bytes of a run into its header and sequences of entries. Wrong bytes raise `CodecError`.
 
-    Each sequence is verified by itself. The caller checks that it continues the one before.
+    Each sequence is verified by itself. The caller checks that it continues the one before. If the run
+    ``was_checked``, each batch must still pass its CRC, but its entries' checksums are not computed again.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, was_checked: bool = False) -> None:
+        self._was_checked = was_checked
         self._decompressor = zstandard.ZstdDecompressor()
         self._unread = bytearray()
         self._has_preamble = self._has_header = False
@@ -107,7 +112,7 @@ class RunDecoder:
                 return
             plain = self._decompress(bytes(unread[_LENGTH.size : end]))
             del unread[:end]
-            yield _decode_entries(plain) if self._has_header else _header_codec.decode(plain)
+            yield self._decode_entries(plain) if self._has_header else _header_codec.decode(plain)
             self._has_header = True
 
     def finish(self) -> Iterator[RunHeader | Entries[Any]]:
@@ -115,6 +120,14 @@ class RunDecoder:
         if self._unread or not self._has_header:
             raise CodecError("it is truncated")
         return iter(())
+
+    def _decode_entries(self, plain: bytes) -> Entries[Any]:
+        batches = decode_runs(plain)
+        # A log may be split anywhere, so the entries' own checksums must be right too.
+        for batch in () if self._was_checked else batches:
+            if batch.first != batch.last and (indices := batch.mismatches()):
+                raise Corruption(indices[0], "its checksum does not match its content")
+        return Entries(batches)
 
     def _decompress(self, frame: bytes) -> bytes:
         try:
@@ -126,11 +139,9 @@ class RunDecoder:
             raise CodecError(str(error)) from error
 
 
-def _decode_entries(plain: bytes) -> Entries[Any]:
-    batches = decode_runs(plain)
-    for (
-        batch
-    ) in batches:  # A restore stores single entries, so their own checksums must be right too.
-        if batch.first != batch.last and (indices := batch.mismatches()):
-            raise Corruption(indices[0], "its checksum does not match its content")
-    return Entries(batches)
+def reread_run(path: Path, keys: Keys) -> Generator[Entries[Any]]:
+    """Yield the entries of a run in a local file. Each sequence is verified by itself. Blocks."""
+    decoder = RunDecoder(was_checked=True)
+    with open_backup(path, keys) as read:
+        while block := read(_FRAME_SIZE):
+            yield from (each for each in decoder.feed(block) if isinstance(each, Entries))

@@ -9,7 +9,8 @@ from tempfile import TemporaryDirectory
 
 from mosaik.admin.fetch import Selection, fetch_backups
 from mosaik.errors import NotRetained
-from mosaik.state import State, StateReader
+from mosaik.state import State
+from mosaik.state.reader import CheckedStateReader
 from mosaik.testing import Cluster
 from tests.campaigns.workloads.endurance.clients import TIMEOUT
 from tests.campaigns.workloads.endurance.machines import Journal
@@ -45,7 +46,7 @@ async def read_state(cluster: Cluster, index: int) -> State:
 def _fetch_state(url: str, index: int) -> State:
     with TemporaryDirectory() as directory:
         (fetched,) = fetch_backups(url, Path(directory), Selection(index))
-        return StateReader(fetched.path).state(index)
+        return CheckedStateReader(fetched.contents).state(index)
 
 
 def scan_of(state: State) -> Scan:

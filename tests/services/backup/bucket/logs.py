@@ -11,7 +11,8 @@ from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.backup.bucket.coverage import Coverage
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
-from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, check_backup
+from mosaik.storage.backup.checked import check_backup
+from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.framework.state import log_id_of
 from mosaik.storage.snapshots.format import Encoder, Header
@@ -41,17 +42,14 @@ class Log:
     async def put_base(
         self, bucket: Bucket, after: int, last: int, chunks: Sequence[bytes] = (b"state",)
     ) -> BackupObject:
-        pieces: list[bytes | list[Entry[Any]]] = []
-        snapshot = None
+        stored, snapshot = b"", None
         if after:
             metadata = SnapshotMetadata(CLUSTER, after * 1000)
             writer = Encoder(Header(GROUP, self.id_at(after), metadata))
             for chunk in chunks:
                 writer.add(chunk)
-            pieces.append(writer.start() + writer.finish())
+            stored = writer.start() + writer.finish()
             snapshot = writer.ref("snapshot")
-        if last > after:
-            pieces.append(self.entries[after:last])
         header = LogHeader(
             LogIdentity(group=GROUP, peer=PEER, key=bytes(32)),
             HardState(term=1, cluster_id=CLUSTER),
@@ -63,10 +61,11 @@ class Log:
         async def frames() -> AsyncGenerator[bytes, None]:
             encoder = BackupEncoder()
             yield encoder.start(BackupHeader(0, "", "", PEER, hot=True))
-            yield encoder.log_frame(header)
-            for piece in pieces:
-                for frame in encoder.piece_frames(piece):
-                    yield frame
+            yield encoder._log_frame(header)
+            for frame in encoder._snapshot_frames(stored):
+                yield frame
+            if last > after:
+                yield encoder._entries_frame(self.entries[after:last])
             yield encoder.finish()
 
         return await bucket.put_base(header, last * 1000, frames())

@@ -45,7 +45,7 @@ class _Garbling(MemorySnapshotStore):
 
 
 async def indices_in(bucket: Bucket, path: list[BackupObject]) -> list[int]:
-    batches = [each async for _, each in bucket.read_path(path) if isinstance(each, list)]
+    batches = [each async for _, each in bucket.read_path(path) if isinstance(each, list | Entries)]
     return [entry.index for entries in batches for entry in entries]
 
 
@@ -288,7 +288,7 @@ async def test_merge_splits_batches_at_an_overlap(bucket: Bucket) -> None:
     runs = [await bucket.put_run(header, part) for part in (log[:3], log[1:8], log[:4], log[6:])]
     merged = await bucket.merge(runs)
     assert await bucket.list() == merged
-    parts = [each async for _, each in bucket.read_path(merged) if isinstance(each, list)]
+    parts = [each async for _, each in bucket.read_path(merged) if isinstance(each, list | Entries)]
     assert [entry for part in parts for entry in part] == [*log]
 
 

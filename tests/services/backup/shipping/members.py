@@ -12,6 +12,7 @@ from mosaik import Group, GroupKey, SnapshotPolicy
 from mosaik.errors import SnapshotUnavailable
 from mosaik.machines import Counter
 from mosaik.primitives.encryption import Keys
+from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.backup.bucket.coverage import Coverage, path_from
 from mosaik.services.backup.bucket.names import BackupObject, parse_name
@@ -139,7 +140,9 @@ class Members:
         assert coverage.bases, "no base is left"
         path = path_from(coverage.bases[0], coverage.objects)
         contents = [each async for _, each in Bucket(Link(self.objects), keys).read_path(path)]
-        return [entry.index for each in contents if isinstance(each, list) for entry in each]
+        return [
+            entry.index for each in contents if isinstance(each, list | Entries) for entry in each
+        ]
 
 
 async def add(group: AnyGroup, count: int = 3) -> int:
