@@ -28,7 +28,7 @@ from mosaik.encoding.records import (
 #: The type arguments of a generic class or alias, by type variable.
 _Bindings = Mapping[Any, Any]
 #: Annotations nest no deeper, unless a generic class contains itself with ever larger arguments.
-_MAX_DEPTH: Final = 200
+MAX_DEPTH: Final = 200
 #: Classes that concern no user of the walk. Most annotations are one of them.
 _LEAVES: Final = frozenset((NoneType, bool, int, float, str, bytes, msgspec.UnsetType))
 
@@ -40,6 +40,8 @@ def is_union(part: Any) -> bool:
 
 def unaliased(part: Any) -> Any:
     """Return what a type alias, a `NewType` or an unbound type variable stands for."""
+    if isinstance(part, type):  # A failing `hasattr` is slow on a Pydantic model or an enum.
+        return part
     origin = get_origin(part) or part
     if isinstance(part, TypeVar):
         return unaliased(part.__bound__ or Any)
@@ -96,7 +98,7 @@ def _walk(of: Any, retired_by: int) -> tuple[tuple[str, Any], ...]:
 
     def visit(part: Any, path: str, depth: int) -> Iterator[tuple[str, Any]]:
         origin = get_origin(part) or part
-        if depth > _MAX_DEPTH or (isinstance(part, type) and part in _LEAVES):
+        if depth > MAX_DEPTH or (isinstance(part, type) and part in _LEAVES):
             return
         if retired_by and retired_of(part) <= retired_by:
             return

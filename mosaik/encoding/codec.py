@@ -6,8 +6,8 @@ nodes that know the field.
 """
 
 import re
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import cached_property, lru_cache
 from itertools import cycle
@@ -30,13 +30,13 @@ from mosaik.encoding.clocks import (
     fingerprint_text,
     is_changed_by_msgspec,
 )
-from mosaik.encoding.conversion import Convert, from_wire, to_wire
+from mosaik.encoding.conversion import Convert, check_convertible, from_wire, to_wire
 from mosaik.encoding.digest import Digest
 from mosaik.encoding.records import is_model, is_record
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.renaming import Renamer, encode_untyped, renamer_of
 from mosaik.encoding.round_trip import describe_loss, equal, hides_changes
-from mosaik.encoding.stored_names import check_stored_names
+from mosaik.encoding.stored_names import check_stored_names, stored_keys
 from mosaik.encoding.type_info import (
     Record,
     cached_by_type,
@@ -46,6 +46,7 @@ from mosaik.encoding.type_info import (
     is_positional,
     members_of,
     parts_leading_to,
+    translated,
     type_info,
     walk,
 )
@@ -281,13 +282,36 @@ def _require_no_zone(prepared: Any) -> Any:
     return prepared
 
 
+def check_type(of: Any) -> None:
+    """Raise the `CodecError` that `Codec` would raise for a type, at a fraction of the cost."""
+    with _refusing(of):
+        _check(of)
+
+
+@contextmanager
+def _refusing(of: Any) -> Generator[None]:
+    try:
+        yield
+    except (TypeError, NameError) as error:
+        raise CodecError(f"{of!r} cannot be encoded: {error}") from error
+    except RecursionError as error:
+        raise CodecError(
+            f"{of!r} cannot be encoded: it contains a recursive type alias; let the recursion pass "
+            "through a msgspec.Struct or a dataclass"
+        ) from error
+
+
 @cached_by_type
-def _analyse(of: Any) -> _Analysis:
-    wire = wire_type(of)
-    msgspec.msgpack.Decoder(wire)  # Its errors say more than those of `type_info`.
+def _check(of: Any) -> None:
+    """Check a type, and define every class that `_analyse` needs for it.
+
+    Defining a `Machine` runs only this. So a check that is added to `_analyse` or to a converter alone
+    would fail late, when a group is joined.
+    """
+    info = type_info(of)
+    parts = [*walk(info)]
     # msgspec accepts any class here and fails only on the first value, so check the classes now.
-    info = inspect.type_info(wire)
-    for part in walk(info):
+    for part in parts:
         cls: type[Any] = class_in(part.cls) if isinstance(part, inspect.CustomType) else object
         if cls is not object and cls not in CONVERTERS and not issubclass(cls, Digest):
             raise CodecError(
@@ -296,6 +320,18 @@ def _analyse(of: Any) -> _Analysis:
             )
     check_since(of)
     check_stored_names(of)
+    check_convertible(info)
+    for part in parts:
+        if isinstance(part, Record):
+            stored_keys(class_of(part))  # The annotations do not lead to a model's extra fields.
+    if any(map(_is_time, parts)) and is_extended(of):
+        msgspec.msgpack.Decoder(wire_type(of, zones=True))
+
+
+@cached_by_type
+def _analyse(of: Any) -> _Analysis:
+    _check(of)
+    wire, info = translated(of)
     convert = to_wire(info)
     trust_equality = not any(map(hides_changes, walk(info)))
     canonical = convert and to_wire(info, canonical=True)
@@ -323,15 +359,8 @@ class Codec(Generic[T]):
     def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024, strict: bool = False) -> None:
         self.of = of
         self.limit = limit
-        try:
+        with _refusing(of):
             analysis = self._analyse()
-        except (TypeError, NameError) as error:
-            raise CodecError(f"{of!r} cannot be encoded: {error}") from error
-        except RecursionError as error:
-            raise CodecError(
-                f"{of!r} cannot be encoded: it contains a recursive type alias; let the recursion pass "
-                "through a msgspec.Struct or a dataclass"
-            ) from error
         self._to_wire = analysis.with_zones or analysis.to_wire
         self._to_fingerprint = analysis.to_fingerprint
         self._to_canonical = analysis.to_canonical

@@ -20,7 +20,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from datetime import datetime
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from itertools import filterfalse
 from typing import Any, Final
 
@@ -57,6 +57,7 @@ from mosaik.encoding.type_info import (
     parts_leading_to,
     text_form_of,
     value_class,
+    walk,
 )
 from mosaik.encoding.wire_type import (
     EXTRA_FIELDS,
@@ -82,10 +83,7 @@ def to_wire(
     ``canonical`` leaves out which fields of a model are unset, because equality ignores that. ``clock``
     writes the text of a time. Raise `TypeError` if a field with `Since` cannot be left out.
     """
-    relevant = parts_leading_to(
-        root,
-        lambda part: _is_replaced(part) or (isinstance(part, Record) and bool(added_fields(part))),
-    )
+    relevant = parts_leading_to(root, _changes_on_the_way_out)
     return _ToWire(relevant, clock, canonical=canonical).of(root) if relevant else None
 
 
@@ -102,9 +100,25 @@ def from_wire(
     return converter(relevant, is_input=is_input).of(root) if relevant else None
 
 
+def check_convertible(root: inspect.Type) -> None:
+    """Raise the `TypeError` that `to_wire` would raise, but build no closure. `from_wire` raises none."""
+    relevant = parts_leading_to(root, _changes_on_the_way_out)
+    for part in walk(root):
+        if id(part) in relevant and isinstance(part, Record) and value_class(part) is not dict:
+            added_fields(part)
+            if is_object_class(cls := class_of(part)):
+                _outgoing_struct(part, with_unset=False)
+                _outgoing_struct(part, with_unset=is_model(cls))
+
+
+def _changes_on_the_way_out(part: inspect.Type) -> bool:
+    return _is_replaced(part) or (isinstance(part, Record) and bool(added_fields(part)))
+
+
 def _is_replaced(part: inspect.Type) -> bool:
-    is_marked = text_form_of(part) is not None or bool(collection_classes_of(part))
-    return is_marked or has_stand_in(part) or _is_box(part)
+    if isinstance(part, inspect.Metadata | inspect.UnionType):
+        return text_form_of(part) is not None or bool(collection_classes_of(part))
+    return has_stand_in(part) or _is_box(part)
 
 
 def _is_box(part: inspect.Type) -> bool:
@@ -323,23 +337,41 @@ def _array_to_wire(part: Record, inner: dict[str, Convert], added: dict[str, Any
     return convert
 
 
+def _sent_attributes(cls: Any) -> list[str]:
+    declared = [field.name for field in fields_of(cls)]
+    return [*declared, EXTRA_FIELDS] if allows_extra(cls) else declared
+
+
+def _outgoing_struct(part: Record, *, with_unset: bool) -> Any:
+    """Return the struct that is encoded in place of a dataclass, an attrs instance or a model.
+
+    A struct keeps the order of the fields when dicts are sorted for the canonical encoding.
+    """
+    tag, tag_field = getattr(part, "tag", None), getattr(part, "tag_field", None)
+    return _define_outgoing(class_of(part), tag, tag_field, with_unset=with_unset)
+
+
+@lru_cache(maxsize=2048)
+def _define_outgoing(cls: Any, tag: Any, tag_field: str | None, *, with_unset: bool) -> Any:
+    names = _sent_attributes(cls)
+    return msgspec.defstruct(
+        cls.__name__,
+        [*names, (UNSET_FIELDS, Any, UNSET)] if with_unset else names,
+        tag=tag,
+        tag_field=tag_field,
+        rename={EXTRA_FIELDS: EXTRA_KEY},
+        eq=False,
+        gc=False,
+    )
+
+
 def _object_to_wire(
     part: Record, inner: dict[str, Convert], added: dict[str, Any], *, with_unset: bool
 ) -> Convert:
     cls = class_of(part)
     declared = [field.name for field in fields_of(cls)]
-    names = [*declared, EXTRA_FIELDS] if allows_extra(cls) else declared
-    # A struct keeps the order of the fields when dicts are sorted for the canonical encoding.
-    struct = msgspec.defstruct(
-        cls.__name__,
-        [*names, (UNSET_FIELDS, Any, UNSET)] if with_unset else names,
-        tag=getattr(part, "tag", None),
-        tag_field=getattr(part, "tag_field", None),
-        rename={EXTRA_FIELDS: EXTRA_KEY},
-        eq=False,
-        gc=False,
-    )
-    values_of = values_getter(names)
+    struct = _outgoing_struct(part, with_unset=with_unset)
+    values_of = values_getter(_sent_attributes(cls))
     tracked = [name for name in declared if name not in added] if with_unset else []
     are_all_in = frozenset(tracked).issubset
 

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.encoding.annotations import annotations_within, bare_type, class_in, is_union
-from mosaik.encoding.codec import Codec
+from mosaik.encoding.codec import check_type
 from mosaik.encoding.digest import Digest
 from mosaik.encoding.records import is_record
 from mosaik.encoding.registered import CONVERTERS
@@ -40,7 +40,7 @@ _REMEDIES: Final[dict[type[Any], str]] = {
 def require_encodable(of: Any) -> None:
     """Check that a type and every type within it can be encoded and decoded."""
     try:
-        Codec[Any](of)
+        check_type(of)
     except CodecError as error:
         if isinstance(error.__cause__, RecursionError):
             raise  # msgspec cannot inspect the parts either

@@ -25,8 +25,9 @@ from msgspec import NODEFAULT
 
 from mosaik.errors import ConfigError
 
-_OBJECT_ATTRIBUTES: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
-_RECORD_ATTRIBUTES: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_ATTRIBUTES)
+#: That of a model comes first, because a failing `hasattr` is slow on one.
+_OBJECT_ATTRIBUTES: Final = ("__pydantic_fields_set__", "__dataclass_fields__", "__attrs_attrs__")
+_RECORD_ATTRIBUTES: Final = (*_OBJECT_ATTRIBUTES, "__struct_fields__", "__total__", "_fields")
 #: The slots of a Pydantic model.
 _MODEL_STATE: Final = (
     "__dict__",

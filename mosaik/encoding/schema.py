@@ -19,7 +19,7 @@ from mosaik.encoding.annotations import (
     is_union,
     union_members,
 )
-from mosaik.encoding.codec import Codec
+from mosaik.encoding.codec import check_type
 from mosaik.encoding.labels import constants_of, encoded_default, label_of
 from mosaik.encoding.records import DICTS, fields_of, is_default, is_model, since_of
 from mosaik.encoding.renaming import stored_key
@@ -75,7 +75,7 @@ class _Description(NamedTuple):
 
 @cached_by_type
 def _schemas(of: Any) -> Callable[[int], _Description]:
-    Codec[Any](of)
+    check_type(of)
     root, marks = type_info(of), Marks(of)
 
     @lru_cache
@@ -93,7 +93,7 @@ def required_version_of(of: Any) -> Callable[[Any], int] | None:
     their defaults, at any depth. It is 1 if there is none. A part of the wrong type counts as 1. Return None
     if the type contains no `Since`. Raise `CodecError` if it cannot be encoded.
     """
-    Codec[Any](of)
+    check_type(of)
     root, marks = type_info(of), Marks(of)
     relevant = parts_leading_to(root, marks.concern)
     if not relevant:

@@ -9,10 +9,12 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache, wraps
 from typing import Any, Final, TypeVar, get_origin
 
+import msgspec
 from msgspec import inspect
 
 from mosaik.encoding.digest import Digest
 from mosaik.encoding.records import fields_of, is_frozen
+from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_form import TextForm
 from mosaik.encoding.wire_type import (
     DICT_CLASS,
@@ -44,7 +46,7 @@ def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
     """Cache the analysis of a type. It takes milliseconds, and many groups have the same types."""
 
     @lru_cache(maxsize=128)
-    def cached(of: Any, _spelling: str) -> T:
+    def cached(of: Any, _spelling: str, _registered: frozenset[type]) -> T:
         return analyse(of)
 
     @wraps(analyse)
@@ -53,15 +55,23 @@ def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
             hash(of)
         except TypeError:
             return analyse(of)
-        return cached(of, repr(of))  # Unions with the same members in another order are equal.
+        # Unions with the same members in another order are equal.
+        return cached(of, repr(of), frozenset(CONVERTERS))
 
     return lookup
 
 
 @cached_by_type
+def translated(of: Any) -> tuple[Any, inspect.Type]:
+    """Return the wire type of a type, and the `type_info` that has the same stand-ins."""
+    wire = wire_type(of)
+    msgspec.msgpack.Decoder(wire)  # Its errors say more than those of `inspect`.
+    return wire, inspect.type_info(wire)
+
+
 def type_info(of: Any) -> inspect.Type:
     """Describe how a type is encoded. A class that has a stand-in appears as a struct; see `class_of`."""
-    return inspect.type_info(wire_type(of))
+    return translated(of)[1]
 
 
 def walk(root: inspect.Type) -> Iterator[inspect.Type]:
@@ -145,8 +155,7 @@ def added_fields(part: Record) -> dict[str, tuple[int, Any]]:
     """Return the version and the default of each field that is marked with `Since`, by name."""
     cls = class_of(part)
     fields = fields_of(cls)
-    versions = [field.since for field in fields]
-    if is_positional(part) and versions != sorted(versions):
+    if is_positional(part) and (versions := [it.since for it in fields]) != sorted(versions):
         raise TypeError(
             f"{cls.__name__} is encoded by position; put the fields with Since last, oldest first"
         )

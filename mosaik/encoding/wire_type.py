@@ -28,18 +28,26 @@ that every replica must read alike. They are marked by `extended`. In such a typ
 With ``zones``, a `datetime` or a `time` gets a `TextForm` too. That wire type also accepts a time with a
 zone in brackets, and nothing else that the one without refuses. The one without is faster and describes
 the schema.
+
+Translations share their stand-ins, so a class is translated once for each set of `_Options` that makes a
+difference to it. Descriptions tell records apart by identity, so one wire type must never have two stand-ins
+for one record. The shared table is therefore replaced as a whole, and never changed: a translation reads one
+table, and publishes that table with its own additions. If two threads do so at once, the additions of one
+are lost, which costs only time.
 """
 
 import inspect
 import sys
 import typing
 from collections import Counter, OrderedDict, abc, deque
+from contextlib import suppress
 from datetime import date, datetime, time
 from enum import Enum
 from types import GenericAlias, NoneType, SimpleNamespace
 from typing import (
     Annotated,
     Any,
+    ClassVar,
     Final,
     Generic,
     Literal,
@@ -54,6 +62,7 @@ from msgspec import UNSET
 from msgspec.msgpack import Ext
 
 from mosaik.encoding.annotations import (
+    MAX_DEPTH,
     annotations_within,
     bare_type,
     bound_fields,
@@ -69,6 +78,7 @@ from mosaik.encoding.records import (
     is_object_class,
     is_record,
 )
+from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.text_form import DatetimeForm, TextForm, is_textual
 
@@ -88,6 +98,8 @@ LIST_CLASS: Final = "mosaik.list_class"
 DICT_CLASS: Final = "mosaik.dict_class"
 _COLLECTIONS: Final = (abc.Sequence, deque, Counter, OrderedDict)
 _EXTENDED: Final = "mosaik.extended"
+#: The most stand-ins that are shared. Each takes a few KiB, and keeps its class alive.
+_MAX_SHARED: Final = 2048
 #: Pydantic's classes that only select a validator, and the classes of their values.
 _VALIDATED: Final[dict[str, Any]] = {
     "EmailStr": str,
@@ -144,7 +156,11 @@ def wire_type(of: Any, *, zones: bool = False) -> Any:
 
     Raise `TypeError`, with a remedy, if a class cannot be replicated.
     """
-    return _Translator(omitted_tags(of), is_extended=is_extended(of), zones=zones).translate(of)
+    options = _Options(omitted_tags(of), frozenset(CONVERTERS), is_extended(of), zones)
+    translator = _Translator(options)
+    wire = translator.translate(of)
+    translator.share(wire)
+    return wire
 
 
 def original_of(cls: Any) -> Any:
@@ -238,14 +254,53 @@ def _with_text_form(textual: list[Any], others: list[Any]) -> Any:
     return any_of([Annotated[str, mark], Ext, *others])
 
 
+def _may_hold_time(part: Any) -> bool:
+    """The walk does not reach the type of a model's extra fields, so such a model counts."""
+    return class_in(_validated(part)) in (datetime, time) or allows_extra(part)
+
+
+class _Options(NamedTuple):
+    """All that a stand-in depends on, besides its record and whether it has a tag."""
+
+    untagged: frozenset[str | int]
+    registered: frozenset[type]
+    is_extended: bool
+    zones: bool
+
+    def for_record(self, record: Any) -> "_Options":
+        """Turn off the options that make no difference to a record."""
+        if not self.is_extended:
+            return self._replace(zones=False)
+        parts = [part for _, part in annotations_within(record)]
+        if len(parts) >= MAX_DEPTH:  # The walk may have left some out.
+            return self
+        zones = self.zones and any(map(_may_hold_time, parts))
+        is_extended = zones or any(_is_extension(part, zones=False) for part in parts)
+        return self._replace(is_extended=is_extended, zones=zones)
+
+
 class _Translator:
     """Makes the wire type of one declared type."""
 
-    def __init__(self, untagged: frozenset[str | int], *, is_extended: bool, zones: bool) -> None:
-        self._untagged = untagged
-        self._stand_ins: dict[object, Any] = {}
-        self._is_extended = is_extended
-        self._zones = zones
+    shared: ClassVar[abc.Mapping[object, Any]] = {}
+
+    def __init__(self, options: _Options) -> None:
+        self._options = options
+        self._untagged = options.untagged
+        self._is_extended = options.is_extended
+        self._zones = options.zones
+        self._known = _Translator.shared
+        self._made: dict[object, Any] = {}
+
+    def share(self, wire: Any) -> None:
+        """Offer the new stand-ins of a finished translation to later ones, if msgspec accepts them."""
+        if not self._made:
+            return
+        # msgspec stores its analysis of a struct in the class. Once that is done, threads only read it.
+        with suppress(TypeError, NameError):  # The caller's own decoder reports it.
+            msgspec.msgpack.Decoder(GenericAlias(tuple, (wire, *self._made.values())))
+            table = {**self._known, **self._made}
+            _Translator.shared = table if len(table) <= _MAX_SHARED else {}
 
     def _is_translated(self, part: Any) -> bool:
         cls = get_origin(part) or part
@@ -293,7 +348,8 @@ class _Translator:
         return any_of([plain(list, first), box[plain(tuple, first, ...)]])
 
     def translate(self, part: Any, *, tagged: bool = False) -> Any:
-        if not tagged and not any(self._is_translated(it) for _, it in annotations_within(part)):
+        within = reversed(annotations_within(part))  # The outer parts decide most types.
+        if not tagged and not any(self._is_translated(it) for _, it in within):
             return part
         part = unaliased(part)
         origin, args = get_origin(part) or part, get_args(part)
@@ -319,9 +375,9 @@ class _Translator:
 
     def _stand_in(self, record: Any, *, tagged: bool) -> Any:
         cls = get_origin(record) or record
-        key = (cls, get_args(record), tagged)
-        if key in self._stand_ins:
-            return self._stand_ins[key]
+        key = (cls, get_args(record), tagged, self._options.for_record(record))
+        if (found := self._known.get(key) or self._made.get(key)) is not None:
+            return found
         fields = bound_fields(record)
         optional = {field.name for field in fields if field.has_default}
         optional.update(getattr(cls, "__optional_keys__", ()))
@@ -339,7 +395,7 @@ class _Translator:
             optional.add(UNSET_FIELDS)
         # Any other type is decoded again at each replay of the log, which must always give the members.
         has_values = self._is_extended and is_model(cls) and cls.model_config.get("use_enum_values")
-        stand_in = self._stand_ins[key] = msgspec.defstruct(
+        stand_in = self._made[key] = msgspec.defstruct(
             cls.__name__,
             [(it.name, Any, UNSET) if it.name in optional else (it.name, Any) for it in fields],
             namespace={

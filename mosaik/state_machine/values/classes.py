@@ -42,6 +42,7 @@ from mosaik.encoding.stored_names import (
     stored_names,
 )
 from mosaik.encoding.text_classes import text_classes_of
+from mosaik.encoding.type_info import cached_by_type
 from mosaik.encoding.wire_type import allows_extra, validated_class
 from mosaik.errors import CodecError
 from mosaik.schema.model import class_tag
@@ -91,6 +92,7 @@ def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
         yield from (each for each in found if each not in _STANDARD_NAMES and shape_of(each))
 
 
+@cached_by_type
 def require_storable(of: Any) -> None:
     """Raise `CodecError`, with the field's path and a remedy, unless a type's values can be saved."""
     try:

@@ -10,7 +10,8 @@ from collections.abc import Container, Mapping, Set
 from contextlib import suppress
 from copy import copy
 from dataclasses import Field
-from typing import Any, Final, get_args
+from types import NoneType
+from typing import Any, Final, get_args, get_origin
 
 from mosaik.encoding.annotations import bare_type, class_in, union_members
 from mosaik.encoding.codec import Codec
@@ -248,6 +249,11 @@ def describe_mismatch(of: Any, default: Any) -> str:
         return _describe_keys(of, default)
     if class_in(of) in _CONTAINERS and not isinstance(default, class_in(of)):
         return f"it is a {type(default).__name__}, not a {class_in(of).__name__}"
+    # The usual defaults need no codec. A type with a constraint has the origin `Annotated`.
+    if get_origin(of) in (dict, list, set, frozenset) and not default:
+        return ""
+    if default is None and NoneType in union_members(of):
+        return ""
     try:
         codec: Codec[Any] = Codec(of, limit=sys.maxsize)
         encoded = codec.encode(default)
