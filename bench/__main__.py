@@ -1,7 +1,7 @@
 """``make bench``: measures whole applications, servers, storage backends and single features.
 
 ``make bench ARGS="--only applications --runs 1 --seconds 1"`` is a quick look. Each part imports
-its own modules, so `storage` runs without the libraries of the others.
+its own modules, so `storage` and `recovery` run without the libraries of the others.
 """
 
 from __future__ import annotations
@@ -48,11 +48,12 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of `clients` and `keys`")
     parser.add_argument("--ledger-rows", type=int, default=300_000, help="size of `ledger`")
+    parser.add_argument("--recovery-keys", type=int, default=100_000, help="size of `recovery`")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
-    if selector.parse_known_args(arguments)[0].only != ["storage"]:
+    if set(selector.parse_known_args(arguments)[0].only) - {"storage", "recovery"}:
         _add_system_options(parser)
     parser.add_argument("--turn-seconds", type=float, default=2.0, help="duration of a row's turns")
     parser.add_argument(
@@ -322,6 +323,14 @@ def _backup(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
+def _recovery(options: argparse.Namespace) -> Report:
+    from bench.recovery.compare import run
+    from mosaik.cli.node.run import run_async
+
+    measured = run(options.stores[-1], keys=options.recovery_keys, runs=options.runs)
+    return Report.of_tables(run_async(measured))
+
+
 def _busy(options: argparse.Namespace) -> Report:
     from bench import busy
     from mosaik.cli.node.run import run_async
@@ -382,6 +391,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "flood": _flood,
     "encryption": _encryption,
     "backup": _backup,
+    "recovery": _recovery,
 }
 #: The parts that run by default. `records` compares commits, so it needs a clone.
 PUBLISHED = [name for name in PARTS if name != "records"]

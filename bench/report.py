@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-__all__ = ["DOCS", "ROOT", "Report", "write"]
+__all__ = ["DOCS", "ROOT", "Report", "table", "write"]
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 DOCS: Final = ROOT / "docs"
@@ -35,6 +36,17 @@ def _value(cell: str) -> str | float:
         return float(cell.replace(",", ""))
     except ValueError:
         return cell.strip()
+
+
+def table(lines: Sequence[Sequence[str]], *, labels: int) -> str:
+    """Return a Markdown table whose first ``labels`` columns are aligned left, and the others right."""
+    columns: list[list[str]] = []
+    for number, cells in enumerate(zip(*lines, strict=True)):
+        width = max(len(cell) for cell in cells)
+        align = str.ljust if number < labels else str.rjust
+        title, *body = (align(cell, width) for cell in cells)
+        columns.append([title, align(":", width, "-"), *body])
+    return "\n".join(f"| {' | '.join(line)} |" for line in zip(*columns, strict=True))
 
 
 def write(page: Path, name: str, text: str) -> None:

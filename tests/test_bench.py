@@ -180,3 +180,16 @@ def test_storage_part_runs_without_the_modules_of_the_other_parts() -> None:
     imported = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
     own = {name for name in imported if name.startswith("bench.")}
     assert own == {"bench.report", "bench.load", "bench.groups", "bench.groups.system"}
+
+
+@needs_linux("/proc")
+@pytest.mark.slow
+def test_recovery_part_measures_every_step_and_reports_etcd_or_its_absence() -> None:
+    arguments = ["--only", "recovery", "--recovery-keys", "250", "--runs", "1", "--json"]
+    command = [sys.executable, "-X", "importtime", "-m", "bench", *arguments]
+    done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
+    report = json.loads(done.stdout)["recovery"]
+    systems = [row["system"].split()[0] for row in report["data"]]
+    assert systems.count("mosaik") == 4
+    assert systems.count("etcd") == (0 if "etcd: not run" in report["text"] else 4)
+    assert "bench.applications" not in done.stderr

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from bench.applications.compare import Results, Row
 from bench.applications.systems import SYSTEMS
+from bench.report import table
 
 
 def tables(results: Results) -> str:
@@ -58,7 +59,7 @@ def _rates(rows: Sequence[Row]) -> str:
         for name, each in row.medians.items():
             cells[name] = f"**{best:,.0f}**" if each.rate == best else f"{each.rate:,.0f}"
         lines.append([row.workload.title, row.workload.conditions, *cells.values()])
-    return _table(lines, labels=2)
+    return table(lines, labels=2)
 
 
 def _details(rows: Sequence[Row]) -> str:
@@ -73,15 +74,4 @@ def _details(rows: Sequence[Row]) -> str:
             cells += [f"{each.p50_ms:.2f}", f"{each.p99_ms:.2f}", f"{each.cpu_us:,.0f}"]
             lines.append([label, SYSTEMS[name].title, *cells])
             label = ""
-    return _table(lines, labels=2)
-
-
-def _table(lines: Sequence[Sequence[str]], *, labels: int) -> str:
-    """Align the first ``labels`` columns to the left, and the others to the right."""
-    columns: list[list[str]] = []
-    for number, cells in enumerate(zip(*lines, strict=True)):
-        width = max(len(cell) for cell in cells)
-        align = str.ljust if number < labels else str.rjust
-        title, *body = (align(cell, width) for cell in cells)
-        columns.append([title, align(":", width, "-"), *body])
-    return "\n".join(f"| {' | '.join(line)} |" for line in zip(*columns, strict=True))
+    return table(lines, labels=2)

@@ -30,6 +30,7 @@ __all__ = [
     "measure",
     "summarize",
     "running",
+    "settle",
 ]
 
 _CLIENT = "bench.groups.client"
@@ -178,7 +179,7 @@ async def client_of(
             is_connected = True
         before = cpu_seconds(system.pids)
         sample = msgspec.json.decode(await exchange(f"{seconds} {warm_up}\n"), type=Sample)
-        await _settle(system)
+        await settle(system)
         cpu = cpu_seconds(system.pids) - before
         return Measurement(sample, cpu, max(map(resident_mib, system.pids)))
 
@@ -188,7 +189,7 @@ async def client_of(
         yield take_turn
 
 
-async def _settle(system: System) -> None:
+async def settle(system: System) -> None:
     """Wait for work that outlasts the load, such as a snapshot, so that the right system pays for it."""
     for _ in range(_SETTLE_POLLS):
         before = cpu_seconds(system.pids)

@@ -7,8 +7,8 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +17,7 @@ from bench.groups.grpc import GrpcConnection, encode_field
 from bench.groups.system import RANGE_KEYS, Done, Route, Send, Target, Workload
 from bench.processes import NotRun
 
-__all__ = ["Etcd", "connect"]
+__all__ = ["Etcd", "connect", "etcd_tool", "open_store", "start_member"]
 
 #: Calls in flight per connection. More calls use more connections, which etcd reads in parallel.
 _STREAMS: Final = 64
@@ -47,7 +47,7 @@ class Etcd:
         peers, clients = routes[:3], routes[3:]
         cluster = ",".join(f"m{n}=http://{peer.public}" for n, peer in enumerate(peers))
         self._members = [
-            await _start_member(directory, f"m{n}", peers[n], clients[n], cluster) for n in range(3)
+            await start_member(directory, f"m{n}", peers[n], clients[n], cluster) for n in range(3)
         ]
         self.pids = [member.pid for member in self._members]
         self.addresses = [each.public for each in clients]
@@ -57,15 +57,8 @@ class Etcd:
         endpoints = f"--endpoints={','.join(self.addresses)}"
         async with asyncio.timeout(30):
             while True:
-                child = await asyncio.create_subprocess_exec(
-                    *("etcdctl", "endpoint", "status", "-w", "json", endpoints),
-                    # The user's own ETCDCTL_ settings would conflict with the flags.
-                    env={"ETCDCTL_API": "3", "PATH": os.environ.get("PATH", os.defpath)},
-                    stdout=asyncio.subprocess.PIPE,
-                    stderr=asyncio.subprocess.DEVNULL,
-                )
-                output, _ = await child.communicate()
-                for each in json.loads(output or b"[]") or ():
+                done = await etcd_tool("etcdctl", "endpoint", "status", "-w", "json", endpoints)
+                for each in json.loads(done.stdout or b"[]") or ():
                     if each["Status"]["header"]["member_id"] == each["Status"].get("leader"):
                         return self.addresses.index(each["Endpoint"])
 
@@ -81,9 +74,18 @@ class Etcd:
             await member.wait()
 
 
-async def _start_member(
-    directory: Path, name: str, peer: Route, client: Route, cluster: str
+async def etcd_tool(*command: str) -> subprocess.CompletedProcess[bytes]:
+    """Run ``etcdctl`` or ``etcdutl``, without the user's own settings, which would conflict with flags."""
+    environ = {"ETCDCTL_API": "3", "PATH": os.environ.get("PATH", os.defpath)}
+    return await asyncio.to_thread(
+        subprocess.run, command, env=environ, capture_output=True, check=False
+    )
+
+
+async def start_member(
+    directory: Path, name: str, peer: Route, client: Route, cluster: str, state: str = "new"
 ) -> asyncio.subprocess.Process:
+    """Start a member. With the ``state`` "existing", one without data joins a running cluster."""
     with (directory / f"{name}.log").open("wb") as log:
         return await asyncio.create_subprocess_exec(
             *("etcd", "--name", name, "--data-dir", str(directory / name), "--log-level", "error"),
@@ -91,7 +93,7 @@ async def _start_member(
             *("--initial-advertise-peer-urls", f"http://{peer.public}"),
             *("--listen-client-urls", f"http://{client.listen}"),
             *("--advertise-client-urls", f"http://{client.public}"),
-            *("--initial-cluster", cluster, "--initial-cluster-state", "new"),
+            *("--initial-cluster", cluster, "--initial-cluster-state", state),
             *("--quota-backend-bytes", str(_QUOTA)),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
@@ -104,6 +106,11 @@ class _Store(GrpcConnection):
 
     def put(self, key: str, value: bytes) -> asyncio.Future[bytes]:
         return self.call("/etcdserverpb.KV/Put", [_pair(key, value)])
+
+    def put_all(self, items: Mapping[str, bytes]) -> asyncio.Future[bytes]:
+        """Put up to 128 keys in one transaction."""
+        puts = (encode_field(2, encode_field(2, _pair(*item))) for item in items.items())
+        return self.call("/etcdserverpb.KV/Txn", [b"".join(puts)])
 
     async def has(self, key: str, value: bytes) -> bool:
         reply = await self.call("/etcdserverpb.KV/Range", [encode_field(1, key.encode())])
@@ -139,15 +146,22 @@ def _pair(key: str, second: bytes) -> bytes:
 
 
 @asynccontextmanager
+async def open_store(address: str) -> AsyncGenerator[_Store]:
+    """Open one connection to a member."""
+    host, port = address.split(":")
+    transport, store = await asyncio.get_running_loop().create_connection(_Store, host, int(port))
+    try:
+        yield store
+    finally:
+        transport.abort()
+
+
+@asynccontextmanager
 async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
     """Connect to the first member. Its reads are linearizable by default."""
-    host, port = target.addresses[0].split(":")
-    stores: list[_Store] = []
-    loop = asyncio.get_running_loop()
-    with ExitStack() as stack:
-        for _ in range(max(workload.connections, -(-workload.outstanding // _STREAMS))):
-            transport, store = await loop.create_connection(_Store, host, int(port))
-            stores.append(store)
-            stack.callback(transport.abort)
+    count = max(workload.connections, -(-workload.outstanding // _STREAMS))
+    address = target.addresses[0]
+    async with AsyncExitStack() as stack:
+        stores = [await stack.enter_async_context(open_store(address)) for _ in range(count)]
         async with callers(stores, workload, done) as send:
             yield send
