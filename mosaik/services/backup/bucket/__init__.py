@@ -17,5 +17,5 @@ an object's name holds its chain, and the index, checksum and log time of *both*
 Nothing is deleted until the object that replaces it has been read back. A run is replaced only
 by a longer run or by a base, and a base only by one with a later snapshot, or with the same and more entries.
 This order has no cycle, so two members that tidy up at once never delete each other's replacements. That is
-why no run is ever shortened.
+why no run is ever shortened. The one exception is explained in `mosaik.services.backup.shipping.interim`.
 """

@@ -18,11 +18,13 @@ storage backend, so it works with every store and every machine.
 * *Upkeep* ships further bases, merges runs and deletes what has expired. It has a task of its own, so that it
   delays no run. It is planned anew from each listing, so any member can finish what another has begun.
   It also *renews* a newest base that is as old as the retention, before a lifecycle rule takes it away.
+  Between the lasting bases, the leader keeps one *interim* base, so that a restore replays little.
 
 The group never waits for any of this, except for a limited time when it closes and in a purge.
 Only a start can be refused: that of an empty member or a sole voter that lacks what the bucket has. See
 `refusals`.
 
 `shipper` runs all that, and `upkeep` is its second task. `listing` is what a member knows of the bucket,
-`schedule` decides what is due, `source` reads the log, `gaps` notices what is missing, and `status` reports.
+`schedule` and `interim` decide what is due, `source` reads the log, `gaps` notices what is missing, and
+`status` reports.
 """

@@ -65,13 +65,18 @@ class Expiry(NamedTuple):
     objects: list[BackupObject]
 
 
-def is_base_due(listing: Listing, schedule: Schedule, log: LogFacts) -> bool:
-    """Return True if a chain that has a base should get one with the member's newer snapshot."""
+def is_base_due(
+    listing: Listing, schedule: Schedule, log: LogFacts, interim: Set[BackupObject] = frozenset()
+) -> bool:
+    """Return True if a chain that has a base should get a lasting one with the member's newer snapshot."""
     if log.snapshot is None or not listing.own.bases:
         return False
-    base, index = listing.own.bases[-1], log.snapshot.last_included.index
+    newest, index = listing.own.bases[-1], log.snapshot.last_included.index
     if 0 < log.purge_index <= index and listing.clean_base(log.purge_index) is None:
         return True
+    if (index, log.applied) <= (newest.after, newest.last):
+        return False
+    base = max({*listing.own.bases} - interim)
     return index > base.after and (
         log.now_ms - base.end_ms >= 1000 * schedule.base
         or (log.applied - base.after) * log.entry_size >= max(_LOG_PER_BASE, log.snapshot.size)
@@ -111,14 +116,15 @@ def find_merges(
     now_ms: int,
     unread: Set[BackupObject],
     merged: Set[BackupObject],
+    interim: Set[BackupObject] = frozenset(),
 ) -> list[list[BackupObject]]:
     """Return the runs of each finished period that has several, or one that is ``unread``.
 
-    Each base divides its period, so that the runs before it can expire. A gap leaves a period with several
-    runs that are ``merged`` already.
+    Each base that is not ``interim`` divides its period, so that the runs before it can expire. A gap leaves
+    a period with several runs that are ``merged`` already.
     """
     period_ms = 1000 * schedule.merge
-    starts = [each.after for each in listing.own.bases]
+    starts = [each.after for each in listing.own.bases if each not in interim]
     periods: dict[tuple[float, int], list[BackupObject]] = defaultdict(list)
     for run in listing.own.runs:
         periods[run.end_ms // period_ms, bisect_right(starts, run.after)].append(run)

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -494,7 +495,8 @@ class Shipper(Service):
         listing, now = progress.listing, self._loop.time()
         if listing is None or progress.fork_index:
             return
-        plan = await run_in_thread(self._upkeep.plan, listing, source.facts())
+        make_plan = partial(self._upkeep.plan, listing, source.facts(), is_leader=is_leader)
+        plan = await run_in_thread(make_plan)
         if is_leader and (plan.expiry or now - self._swept_at > self._schedule.merge):
             # This member has no upload in progress. Another's would fail, and be repeated.
             self._swept_at = now

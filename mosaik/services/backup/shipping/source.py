@@ -79,16 +79,20 @@ class LogSource:
         """True while this member replaces its snapshots. A base would keep it from deleting an old one."""
         return bool(self._group.snapshots.purge_index)
 
+    @property
+    def snapshots(self) -> list[SnapshotRef]:
+        """The snapshots that may be shipped, oldest first."""
+        inventory = self._group.snapshots.inventory
+        return inventory.valid if inventory and not self.is_purging else []
+
     def facts(self) -> LogFacts:
-        applier, inventory = self._applier, self._group.snapshots.inventory
+        applier = self._applier
         count = self._group.port.activity.counters.entries_applied
         return LogFacts(
             now_ms=self._group.log_time(),
             applied=self.applied,
             entry_size=applier.applied_bytes / max(count, 1),
-            snapshot=inventory.valid[-1]
-            if inventory and inventory.valid and not self.is_purging
-            else None,
+            snapshot=self.snapshots[-1] if self.snapshots else None,
             purge_index=applier.sessions.purge.index,
             erase_index=applier.sessions.purge.backups_index,
         )
@@ -173,16 +177,18 @@ class LogSource:
         if index_of(self.facts().snapshot) < index:
             await self._group.snapshots.take()
 
-    async def ship_base(self, bucket: Bucket) -> BackupObject:
-        """Ship the newest snapshot that exists anyway, and the applied entries since."""
+    async def ship_base(self, bucket: Bucket, only: SnapshotRef | None = None) -> BackupObject:
+        """Ship the newest snapshot and the applied entries since, or ``only`` one of the `snapshots`."""
         inventory, last = self._group.snapshots.inventory, self.applied
         if not last:
             raise StorageUnavailable("the state is being restored, so no base can be shipped yet")
+        if only is not None:
+            last = min(last, index_of(only))
         with nullcontext() if inventory is None else inventory.pin_newest(last) as snapshot:
             self.base_start = index_of(snapshot)
             self._on_base()
             try:
-                return await self._put_base(bucket, snapshot, last)
+                return await self._put_base(bucket, snapshot, last, is_interim=only is not None)
             except SNAPSHOT_ERRORS as error:
                 # The error may be the bucket's. If it is the snapshot's, the node takes another.
                 if inventory is not None and snapshot is not None:
@@ -200,7 +206,7 @@ class LogSource:
                 self._on_base()
 
     async def _put_base(
-        self, bucket: Bucket, snapshot: SnapshotRef | None, last: int
+        self, bucket: Bucket, snapshot: SnapshotRef | None, last: int, *, is_interim: bool
     ) -> BackupObject:
         group, opened = self._group, self._opened
         header = await opened.call(partial(read_applied_header, opened, last, snapshot))
@@ -209,13 +215,12 @@ class LogSource:
         end_ms = snapshot.metadata.time_ms if snapshot and is_empty else await self.time_of(last)
         if end_ms is None:
             raise _pruned(last)
+        url, now_ms = opened.describe().url, group.log_time()
+        origin = BackupHeader.now(url, bytes(group.node.peer), hot=True, log_times=[now_ms])
+        if is_interim:  # A backup file claims to have every entry from before it was made.
+            origin = replace(origin, made_ms=origin.made_ms - (now_ms - end_ms))
         frames = stream_backup(
-            BackupHeader.now(
-                opened.describe().url,
-                bytes(group.node.peer),
-                hot=True,
-                log_times=[group.log_time()],
-            ),
+            origin,
             [(header, opened.storage)],
             opened.call,
             lambda _: nullcontext(group.snapshots.require_inventory().archive),

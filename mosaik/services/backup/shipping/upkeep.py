@@ -1,12 +1,21 @@
-"""`Upkeep`: further bases, merging and expiry. It deletes only what it has read a replacement of."""
+"""`Upkeep`: further bases, merging and expiry. It deletes only what it has read a replacement of.
+
+The exception is an interim base, which needs no replacement.
+"""
 
 import time
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from mosaik.errors import CorruptEntry, SnapshotUnavailable
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup
 from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.shipping.interim import (
+    find_interim,
+    find_snapshot_to_ship,
+    find_superseded,
+)
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import (
     Expiry,
@@ -27,11 +36,13 @@ class Plan(NamedTuple):
     unread_bases: list[BackupObject]
     expiry: Expiry | None
     merges: list[list[BackupObject]]
+    superseded: list[BackupObject]
+    interim_snapshot: SnapshotRef | None
     old_base: BackupObject | None
 
 
 class Upkeep:
-    """The upkeep of one bucket. To forget its attributes in a restart costs only some reading.
+    """The upkeep of one bucket. To forget its attributes in a restart costs some reading, or a spare base.
 
     Attributes:
         unread: The objects that this member is to verify.
@@ -43,6 +54,7 @@ class Upkeep:
         self.unread: Final[set[BackupObject]] = set()
         self.corrupt: Final[set[BackupObject]] = set()
         self._merged: Final[set[BackupObject]] = set()
+        self._interim: set[BackupObject] = set()
         #: A base, and when it was last known to be uploaded, in Unix milliseconds.
         self._uploaded: tuple[BackupObject | None, int] = (None, 0)
 
@@ -57,20 +69,25 @@ class Upkeep:
             {each for each in listing.own.objects if each.end_ms > since_ms} - self._merged
         )
 
-    def plan(self, listing: Listing, log: LogFacts) -> Plan:
+    def plan(self, listing: Listing, log: LogFacts, *, is_leader: bool) -> Plan:
         """Return what is due. Call it only between two calls of `run`, with a listing from since."""
         for known in (self.unread, self.corrupt, self._merged):
             known.intersection_update(listing.objects)
         schedule = self._schedule
-        expiry = find_expired(listing, schedule, log)
-        # Expiry replaces objects, so merging waits for the next listing.
-        merges = (
-            [] if expiry else find_merges(listing, schedule, log.now_ms, self.unread, self._merged)
-        )
+        interim = self._interim = find_interim(listing, schedule, log, self._interim)
         bases = [each for each in self.unread if each.is_base]
-        ships_base = is_base_due(listing, schedule, log)
+        ships_base = is_base_due(listing, schedule, log, interim)
         old_base = None if ships_base else self._find_old_base(listing, log.now_ms)
-        return Plan(ships_base, bases, expiry, merges, old_base)
+        if expiry := find_expired(listing, schedule, log):
+            # Expiry replaces objects, so the rest waits for the next listing.
+            return Plan(ships_base, bases, expiry, [], [], None, old_base)
+        merges = find_merges(listing, schedule, log.now_ms, self.unread, self._merged, interim)
+        if not is_leader:
+            # In a busy group an interim base is due most of the time, so the leader would seem to be idle.
+            return Plan(ships_base, bases, None, merges, [], None, old_base)
+        superseded = find_superseded(listing, schedule, log.now_ms, interim)
+        snapshot = None if ships_base or old_base else find_snapshot_to_ship(listing, schedule, log)
+        return Plan(ships_base, bases, None, merges, superseded, snapshot, old_base)
 
     def _find_old_base(self, listing: Listing, now_ms: int) -> BackupObject | None:
         """Return the newest base, if it may be as old as the retention. The runs after it are younger."""
@@ -118,6 +135,11 @@ class Upkeep:
             await bucket.delete(plan.expiry.objects)
         for runs in plan.merges:
             await self._merge(bucket, runs)
+        # After the merges, which notice a corrupt run. And while deletions fail, no bases pile up.
+        await bucket.delete(plan.superseded)
+        if plan.interim_snapshot and plan.interim_snapshot in source.snapshots:
+            self.on_shipped(base := await source.ship_base(bucket, plan.interim_snapshot))
+            await self._verify(bucket, [base])
 
     async def _merge(self, bucket: Bucket, runs: list[BackupObject]) -> None:
         try:

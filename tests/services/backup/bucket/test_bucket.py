@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterable, Callable
+from collections.abc import AsyncIterable
 
 import pytest
 
@@ -11,8 +11,8 @@ from mosaik.errors import CorruptEntry, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.run import Entries, Run, _encode, seal_runs
 from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup, open_bucket
-from mosaik.services.backup.bucket.coverage import Coverage, path_from
-from mosaik.services.backup.bucket.names import BackupObject, parse_name
+from mosaik.services.backup.bucket.coverage import path_from
+from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.planting import edits
@@ -23,6 +23,7 @@ from tests.services.backup.bucket.logs import (
     overwrite,
     stored_bytes,
 )
+from tests.services.backup.bucket.racing import Racing, decode_inline, pause
 
 KEY = EncryptionKey(bytes(32))
 LOG = Log()
@@ -161,40 +162,9 @@ def test_url_without_a_location_is_refused(url: str) -> None:
 # -- races -----------------------------------------------------------------------------------------
 
 
-async def pause(length: float) -> None:
-    """Let the other tasks run for a number of turns that is proportional to ``length``."""
-    for _ in range(int(length * 20)):
-        await asyncio.sleep(0)
-
-
-class _Racing(MemorySnapshotStore):
-    """A store whose changes land late, and which checks after each that the recovery point is not lower."""
-
-    def __init__(self, seed: int) -> None:
-        super().__init__()
-        self.random, self.point = random.Random(seed), 0
-
-    async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
-        data = [block async for block in blocks]
-        await pause(self.random.expovariate(1))
-        self._objects[name] = data
-        self._check()
-
-    async def delete(self, name: str) -> None:
-        await pause(self.random.random())
-        await super().delete(name)
-        self._check()
-
-    def _check(self) -> None:
-        end = Coverage(filter(None, map(parse_name, self._objects))).end
-        assert end is not None
-        assert end.last >= self.point, "the recovery point moved back"
-        self.point = end.last
-
-
 async def race(seed: int) -> None:
     """Let two members ship, merge and expire at once, each by a listing that may be out of date."""
-    store = _Racing(seed)
+    store = Racing(seed)
     bucket, choose = Bucket(store), store.random
     await LOG.put_base(bucket, 0, 1)
 
@@ -229,12 +199,7 @@ async def race(seed: int) -> None:
 
 @pytest.fixture
 def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Decode on the event loop, so that a seed decides the whole race."""
-
-    async def run_inline(function: Callable[..., object], *arguments: object) -> object:
-        return function(*arguments)
-
-    monkeypatch.setattr("mosaik.services.backup.bucket.bucket.run_in_thread", run_inline)
+    decode_inline(monkeypatch)
 
 
 @pytest.mark.usefixtures("without_threads")
@@ -244,7 +209,7 @@ async def test_recovery_point_never_moves_back_while_members_race(seeds: range) 
         await race(seed)
 
 
-async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes]) -> None:
+async def _put_by_start(store: Racing, name: str, blocks: AsyncIterable[bytes]) -> None:
     """Replace the run that has the same start, as if names held only that."""
     data = [block async for block in blocks]
     await pause(store.random.expovariate(1))
@@ -259,7 +224,7 @@ async def _put_by_start(store: _Racing, name: str, blocks: AsyncIterable[bytes])
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_threads")
 async def test_race_catches_names_that_hold_only_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_Racing, "put", _put_by_start)
+    monkeypatch.setattr(Racing, "put", _put_by_start)
     with pytest.raises(AssertionError, match="the recovery point moved back"):
         await test_recovery_point_never_moves_back_while_members_race(range(40))
 

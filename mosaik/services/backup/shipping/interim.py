@@ -1,0 +1,85 @@
+"""Interim bases, which spare a restore of the newest state most of its replay. No I/O.
+
+Theory of operation
+-------------------
+An *interim* base holds a snapshot and no entries. It is shipped only once the runs have reached that
+snapshot, so it adds no point to the backup, and deleting it takes none away. It has the name and format of
+any base. So every release restores from it, and deletes it in a purge.
+
+But an expiry also takes it for any base, and deletes what precedes the base that it has chosen. If another
+member deleted that base at the same time, the points up to the next one would be lost. There is no lock, so
+the two choose from different bases:
+
+* An expiry chooses a base that is older than the retention. An interim base is deleted only in the first half
+  of that time. If it is left, it expires like any other.
+* After a purge, an expiry chooses the first base that replaces the older objects. That is never interim.
+
+Even if a deletion hangs for days, the newest base and all that follows it stay.
+"""
+
+from collections.abc import Set
+from typing import Final
+
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.services.backup.bucket.names import BackupObject
+from mosaik.services.backup.shipping.listing import Listing
+from mosaik.services.backup.shipping.schedule import LogFacts, Schedule
+
+#: An interim base must spare a restore this many bytes of log, and this many times its own stored size.
+_MIN_SAVING: Final = 8 << 20
+_SAVING_RATIO: Final = 2
+#: The whole backup must hold this many times that size in log, so that the base adds little to a new one.
+_BACKUP_RATIO: Final = 8
+
+
+def find_interim(
+    listing: Listing, schedule: Schedule, log: LogFacts, known: Set[BackupObject]
+) -> set[BackupObject]:
+    """Return the interim bases. ``known`` is the previous result.
+
+    A base may also be empty because the group was idle. It is not interim if it is a day's base, or the first
+    after a gap or a purge. The log tells only of the latest purge. Before that, only ``known`` bases count.
+    """
+    clean = listing.clean_base(log.purge_index)
+    starts = {span.first for span in listing.own.ranges}
+    found: set[BackupObject] = set()
+    daily_ms = 0.0
+    for base in listing.own.bases:
+        if base.after < log.purge_index:
+            is_first_after_purge = base not in known
+        else:  # The entries that this member has not applied may hold a purge.
+            is_first_after_purge = clean is None or base <= clean or base.after > log.applied
+        is_needed = is_first_after_purge or base.start in starts or base.end_ms >= daily_ms
+        if base.after == base.last and not is_needed:
+            found.add(base)
+        else:
+            daily_ms = base.end_ms + 1000 * schedule.base
+    return found
+
+
+def find_superseded(
+    listing: Listing, schedule: Schedule, now_ms: int, interim: Set[BackupObject]
+) -> list[BackupObject]:
+    """Return the ``interim`` bases that precede the newest base, and that no expiry can choose for long."""
+    # This member's log time may be behind that of the others.
+    latest_ms = max([now_ms, *(each.end_ms for each in listing.own.objects)])
+    oldest_ms = latest_ms - 1000 * schedule.retention / 2
+    return [it for it in listing.own.bases[:-1] if it in interim and it.start_ms > oldest_ms]
+
+
+def find_snapshot_to_ship(
+    listing: Listing, schedule: Schedule, log: LogFacts
+) -> SnapshotRef | None:
+    """Return the member's snapshot, if it is due as an interim base."""
+    if (snapshot := log.snapshot) is None or not listing.own.bases:
+        return None
+    base, index = listing.own.bases[-1], snapshot.last_included.index
+    saving = (index - base.after) * log.entry_size
+    total = (index - listing.own.bases[0].after) * log.entry_size
+    is_due = (
+        base.last < index <= listing.recovery_index
+        and saving >= max(_MIN_SAVING, _SAVING_RATIO * snapshot.size)
+        and total >= _BACKUP_RATIO * snapshot.size
+        and log.now_ms - base.end_ms >= 1000 * schedule.listing  # This bounds the requests.
+    )
+    return snapshot if is_due else None
