@@ -259,6 +259,11 @@ class MachineKind(ReplicaParts, Protocol):
         """The machine's rows, or None if this kind has none."""
         ...
 
+    @property
+    def log_weight(self) -> int:
+        """How many times the bytes of a small entry count towards the next snapshot."""
+        ...
+
     def join(
         self,
         port: CorePort,

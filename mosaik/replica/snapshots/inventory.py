@@ -15,6 +15,7 @@ The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept 
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
 A continuous backup holds pruning back in the same way, by a `LogHold` with a limit of its own.
+The manager retains more for a machine whose log has a weight, and whose snapshots are therefore closer.
 """
 
 import asyncio

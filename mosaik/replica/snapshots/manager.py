@@ -58,6 +58,8 @@ log = logging.getLogger("mosaik.groups")
 #: Seconds before a failed job is retried. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 1.0
 _MAX_BACKOFF: Final = 60.0
+#: The bytes of an entry to which `MachineKind.log_weight` applies. The rest is mostly copied, which is cheap.
+_WEIGHTED_BYTES: Final = 512
 
 
 class _PageFiles(Protocol):
@@ -69,6 +71,8 @@ class _PageFiles(Protocol):
 
     @property
     def needs_job(self) -> bool: ...
+    @property
+    def has_rows(self) -> bool: ...
 
     def renew(self) -> None: ...
     def on_applied(self) -> None: ...
@@ -344,7 +348,7 @@ class SnapshotManager:
         applier, policy = self._applier, self.policy
         if (
             applier.applied - self._last_index >= policy.entries
-            or applier.applied_bytes - self._last_bytes >= policy.size
+            or self._weighted_bytes() >= policy.size
             or self._last_index < max(self._wanted_index, self._full_index)
             or self.digests.point is not None
             or self._requests
@@ -457,8 +461,36 @@ class SnapshotManager:
         is_committed = index_of(view.snapshot) <= applier.applied <= view.applicable_index
         return is_committed and bool(metadata.bootstrapped) and not metadata.abandon
 
+    def _weighted_bytes(self) -> int:
+        """Return the bytes applied since the last snapshot, weighted by the cost of replaying them."""
+        applier, weight = self._applier, self._host.kind.log_weight
+        size = applier.applied_bytes - self._last_bytes
+        # With rows in a file, a restart begins at a checkpoint.
+        if weight == 1 or (self.page_files is not None and self.page_files.has_rows):
+            return size
+        entries = applier.applied - self._last_index
+        return size + (weight - 1) * min(size, _WEIGHTED_BYTES * entries)
+
+    def _entries_to_retain(self) -> int:
+        """Return how many entries must stay for slow followers, if the weight makes snapshots more frequent.
+
+        That is the most that the log would hold without the weight.
+        """
+        policy, entries = self.policy, self._applier.applied - self._last_index
+        is_forced = bool(self._serving) or self._last_index < self._full_index
+        if is_forced or not self.bytes_since_snapshot:
+            return 0
+
+        def interval(size: int) -> float:
+            """Return the entries between two snapshots, if the recent ones count as ``size`` bytes."""
+            least = min(policy.entries, entries * policy.size / size)
+            return max(least, entries * policy.log_ratio * self._last_size / size)
+
+        plain = interval(self.bytes_since_snapshot)
+        return int(policy.keep * plain) if interval(self._weighted_bytes()) < plain else 0
+
     def _is_due(self) -> bool:
-        policy, size = self.policy, self.bytes_since_snapshot
+        policy, size = self.policy, self._weighted_bytes()
         applied = self._applier.applied
         has_grown = applied - self._last_index >= policy.entries or size >= policy.size
         if self._can_take and self._last_index < self._wanted_index <= applied:
@@ -584,6 +616,7 @@ class SnapshotManager:
         async with inventory.writing():
             await applier.wait_until_whole()
             last, applied_bytes = applier.last_id, applier.applied_bytes
+            retained = self._entries_to_retain()
             metadata = applier.metadata(self._view().cluster_id)
             capture = contents.Capture(
                 self._machine, applier.sessions.export(), self.digests.hasher, self._port.isolation
@@ -602,7 +635,7 @@ class SnapshotManager:
         if capture.digest is not None:
             self.digests.publish(last, capture.digest)
         inventory.mark(last.index, applied_bytes)
-        target = inventory.prune_target(snapshot)
+        target = min(inventory.prune_target(snapshot), max(0, last.index - retained))
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size
         self._prune_target = target if self._may_prune else 0

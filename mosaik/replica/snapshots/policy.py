@@ -22,6 +22,9 @@ class SnapshotPolicy:
     rewritten less often than a small one. A member also takes a snapshot whenever the leader does,
     so that their states can be compared, unless its `entries` or `size` is larger than the leader's.
 
+    A `Machine`'s entries are slow to replay. So unless its rows are in a file, up to 512 bytes of
+    each count four times. Its log still reaches back as far as it would without that.
+
     Attributes:
         entries: The number of applied entries after which a snapshot is due.
         size: The bytes of applied entries after which a snapshot is due.

@@ -236,9 +236,9 @@ async def test_checkpoints_follow_the_log_without_a_snapshot(node: Node) -> None
 async def test_large_state_in_memory_is_not_rewritten_more_often_than_without_keys(
     node: Node,
 ) -> None:
-    node.policy = SnapshotPolicy(entries=200, size=100_000)
+    node.policy = SnapshotPolicy(entries=200, size=400_000)
     await node.start()
-    await node.group.execute(Tally.grow(2500))
+    await node.group.execute(Tally.grow(8500))
     await node.write(45)
     await node.checkpoint()
     before = node.files("*.snap")

@@ -81,6 +81,9 @@ class EffectsKind:
         self.machine: Final = machine
         self.code: Final = RowsCode(machine, runner)
         self.paging: Final = RunnerPaging(runner)
+        # A byte of log takes over ten times as long to load as a byte of snapshot. But with a higher weight,
+        # the snapshots would add more than a tenth to the cost of the commands.
+        self.log_weight: Final = 4
         self._runner: Final = runner
 
     def create_executor(

@@ -24,6 +24,7 @@ class ReplayKind:
         self.machine: Final = machine
         self.code: Final = MachineCode(machine)
         self.paging: Final = None
+        self.log_weight: Final = 1
 
     def create_executor(
         self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
