@@ -4,6 +4,7 @@ Theory of operation
 -------------------
 The objects that `plan_path` chooses are copied, as they are, into a local directory. So the members may
 go on merging and expiring. If an object vanishes before it is copied, the bucket is listed again.
+A slow download could lose each interim base to its successor, so the third attempt starts at a lasting one.
 
 One pass verifies the copies, and derives the log's header from them. The result reads them again on
 demand; see `mosaik.storage.backup.checked`. They stay encrypted, and nothing else is written.
@@ -171,13 +172,18 @@ async def _without_groups_in_memory(
 
 async def _are_from_memory(bucket: Bucket, bases: Sequence[BackupObject]) -> bool:
     """Return True if there are bases, and each is known to be of a log in memory."""
+    is_known = False
     for base in bases:
-        head = None
-        with suppress(CorruptEntry, SnapshotUnavailable, StorageMismatch):
-            head = await bucket.read_origin(base)
-        if head is None or not is_memory_url(head.url):
+        try:
+            if not is_memory_url((await bucket.read_origin(base)).url):
+                return False
+            is_known = True
+        except SnapshotUnavailable:
+            if base.last > base.after:  # An interim base may be gone since the listing.
+                return False
+        except (CorruptEntry, StorageMismatch):
             return False
-    return bool(bases)
+    return is_known
 
 
 def _warn_if_rebound(own: Sequence[BackupObject], objects: Sequence[BackupObject]) -> None:
@@ -251,10 +257,17 @@ class _Fetch:
         """Download a path to the point. Return it, its summary, and the newest object of the backup."""
         unusable: set[BackupObject] = set()
         reasons: list[str] = []
+        vanished: list[BackupObject] = []
         while True:
             newest = max(objects, key=lambda each: each.last)
             usable = [each for each in objects if each not in unusable]
             path = self._plan(usable, newest, reasons)
+            if len(vanished) > 1:
+                lasting = [it for it in usable if not vanished[0].after <= it.after == it.last]
+                with suppress(
+                    NotRetained, StorageMismatch
+                ):  # A purge or an expiry has left no other.
+                    path = self._plan(lasting, newest, reasons)
             try:
                 await self._download(path)
                 summary = await self._summarize(path, usable)
@@ -262,6 +275,8 @@ class _Fetch:
                 objects = await self._list_again(newest)
                 if not objects or {*path} - self._copied <= {*objects}:  # Nothing has vanished.
                     raise
+                if path[0] not in objects and path[0] not in self._copied:
+                    vanished.append(path[0])
             except _Unusable as found:
                 unusable.update(found.objects)
                 reasons.append(str(found))

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from mosaik import EncryptionKey
 from mosaik._util.loops import may_block
+from mosaik.admin.fetch import Selection, _are_from_memory, fetch_backups
 from mosaik.admin.inspect import inspect_store
 from mosaik.admin.restore import restore_store
 from mosaik.admin.restore_plan import plan_restore
@@ -30,6 +31,7 @@ from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 from tests.planting import Bug, bug, edits
 from tests.services.backup.bucket.logs import CLUSTER, PEER, Log, put_backup
@@ -221,3 +223,36 @@ async def test_offline_tool_may_block_its_own_loop_but_not_the_callers() -> None
     assert may_tool_block
     assert loop is not asyncio.get_running_loop()
     assert not may_block.get()
+
+
+async def test_fetch_starts_at_a_lasting_base_if_it_keeps_losing_the_interim_one(
+    tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "bucket").mkdir()
+    bucket, log = open_bucket(url := (tmp_path / "bucket").as_uri()), Log()
+    await log.put_base(bucket, 5, 10)
+    await log.put_run(bucket, 10, 100)
+    interim, get = [await log.put_base(bucket, 20, 20)], FileSnapshotStore.get
+
+    async def replace_first(store: Any, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        if name == interim[-1].name:
+            await bucket.delete(interim[-1:])
+            interim.append(await log.put_base(bucket, *[interim[-1].last + 1] * 2))
+        async for block in get(store, name, offset):
+            yield block
+
+    monkeypatch.setattr(FileSnapshotStore, "get", replace_first)
+    (fetched,) = fetch_backups(url, scratch, Selection())
+    (header,) = fetched.contents.logs
+    assert (len(interim), header.last_pruned.index, header.last_id.index) == (3, 5, 100)
+
+
+async def test_group_counts_as_kept_in_memory_although_its_interim_base_has_vanished(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.admin.fetch.is_memory_url", Mock(return_value=True))
+    bucket, log = open_bucket(tmp_path.as_uri()), Log()
+    lasting, interim = await log.put_base(bucket, 5, 10), await log.put_base(bucket, 20, 20)
+    await bucket.delete([interim])
+    assert await _are_from_memory(bucket, [lasting, interim])
+    assert not await _are_from_memory(bucket, [interim])
