@@ -14,6 +14,7 @@ import pytest
 
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.backup.bucket.coverage import Coverage
 from mosaik.services.backup.bucket.names import BackupObject, Chain, parse_name
@@ -154,7 +155,11 @@ class Race:
             end = max(each.end for each in objects)
             path = cut_after(plan_path(objects, point, end, {""}), point)
             try:
-                parts = [it async for _, it in self.bucket.read_path(path) if isinstance(it, list)]
+                parts = [
+                    it
+                    async for _, it in self.bucket.read_path(path)
+                    if isinstance(it, list | Entries)
+                ]
             except SnapshotUnavailable:
                 is_lost = path[0] not in await self.bucket.list() and point >= self.store.oldest
                 self.seen["restores that lost their base"] += is_lost
