@@ -353,8 +353,8 @@ class Group(Generic[C, Q, R]):
         The command is not committed at that point and can be lost if the leader fails first. It is
         not retried. Use `execute` when you need to know that it was applied, or that the machine rejected it.
 
-        Behind an unfinished `execute` of this node, it is retried like that call, to keep the order, and
-        returns once it is applied. It raises no rejection even then.
+        Behind an unfinished `execute` of this node, and while the members have different schemas, it is
+        retried like an `execute`, and returns once it is applied. It raises no rejection even then.
 
         Args:
             command: A value of the state machine's command type.
@@ -722,12 +722,12 @@ class Group(Generic[C, Q, R]):
 
         Commands and queries that arrive during the transfer are held and go to the new leader. A node with
         many groups does not move that leader until the voters, or its connections to them, change. The new
-        leader of a `Machine` hands over again if its code cannot read the data, or if a command needs an
-        addition that is not in force and another voter's code does not.
+        leader of a `Machine` hands over again if its code cannot read the data, or if a call that worked
+        before needs the previous code, and another voter has that.
 
         Args:
             peer: The transfer target. By default, the leader picks the most up-to-date reachable
-                voter among those whose code fits the data best, and avoids `Reluctant` ones.
+                voter among those whose code can read the data, and avoids `Reluctant` ones.
 
         Raises:
             GroupError: This node is not the leader, or the target did not take over.

@@ -416,11 +416,11 @@ class Driver:
 
         Their time counts from the append, so it is never less than their disks take. Equally slow
         disks therefore cause no transfer, whichever of them happens to finish first. Nor does a slow
-        disk outweigh better code, to which the leadership would return.
+        disk outweigh code that is needed, to which the leadership would return.
         """
         view, followers = self.view, self._port.publisher.commit_timer.latest
         is_ahead = view is not None and view.commit_index > view.applicable_index
-        if is_ahead and seconds > _SLOWER * followers and self._host.fitness.has_equal():
+        if is_ahead and seconds > _SLOWER * followers and self._host.fitness.is_replaceable():
             self._port.resign()
 
     def _on_write_blocked(self, blocker: str) -> None:

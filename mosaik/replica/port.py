@@ -22,6 +22,7 @@ from mosaik.consensus import (
 from mosaik.errors import InternalError, MosaikError
 from mosaik.primitives.ids import PeerId
 from mosaik.replica.bonds.bond import BondTable
+from mosaik.replica.bonds.wire import Fit
 from mosaik.replica.calls.tracing import TraceTable
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.io import LogIO
@@ -139,8 +140,10 @@ class CorePort:
             self.push(self.transfer_to_best(self._resign_token))
 
     def transfer_to_best(self, token: int, *, pin: bool = False) -> TransferLeadership:
-        """Return the request for a transfer to the core's choice among the voters whose code fits best."""
-        handicaps: dict[bytes, int] = {bond.remote: bond.peer_fit for bond in self.bonds}
+        """Return the request for a transfer to the core's choice among the voters that can read the data."""
+        handicaps: dict[bytes, int] = {
+            it.remote: it.peer_fit is Fit.UNREADABLE for it in self.bonds
+        }
         return TransferLeadership(token, pin=pin, handicaps=handicaps)
 
     def is_quorum(self, is_counted: Callable[[bytes], bool]) -> bool:

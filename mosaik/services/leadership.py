@@ -4,8 +4,7 @@ Theory of operation
 -------------------
 One ranking names a group's *preferred leader* among its connected voters:
 
-1. The best `Fit` of the code. Code that cannot read the data comes last, and before it code whose additions
-   are not in force; see `mosaik.replica.apply.versions.fitness`.
+1. Code that can read the data; see `mosaik.replica.apply.versions.fitness`.
 2. The least reluctance.
 3. A hash of group id and peer id (rendezvous hashing). All nodes agree on it without a message, and a node
    that leaves or returns changes it only for that node's share of the groups.
@@ -16,8 +15,9 @@ transfer holds commands for an election timeout. So the target must say, just be
 not closing, and has applied what was committed a moment earlier. Every move is to a better rank, and the
 wait before the next one doubles. So a node that keeps crashing, or losing its leadership, is soon left out.
 
-**A better fit** is urgent, because calls may be waiting. The leader hands over at once, to the best voter
-that is ready, and does not wait for its tasks.
+**A leader hands over because of its code** only if that cannot read the data, or if a call has needed other
+code. Calls may be waiting, so it hands over at once, to a ready voter with a better `Fit`, and does not wait
+for its tasks. Otherwise a new release may lead, so that it can be tried while a rollback is still possible.
 
 **The rest** only spreads the load: the node that starts first, or survives longest, would lead nearly all
 groups. A node with many groups regularly looks at those that it leads, and transfers a few at a time. The
@@ -25,7 +25,7 @@ target must have been preferred for a while, over the same bond, and have no pro
 Such a move can wait, so it is left out while a task runs in the group.
 
 A leader that an application or operator has chosen is *pinned* (`mosaik.consensus.raft.transfer`). It stays,
-unless it cannot read the data or a call has needed other code.
+unless it must hand over because of its code. Its successor is pinned too, or spreading would undo that move.
 """
 
 import asyncio
@@ -73,8 +73,8 @@ _NO_OBSTACLES: Final = frozenset(
     ("unserved_logs", "limit_nearly_reached", "memory_low", "disk_low", *BACKUP_PROBLEMS)
 )
 
-#: The fit of a voter's code, and its reluctance.
-Rank = tuple[Fit, int]
+#: Whether a voter's code cannot read the data, and its reluctance.
+Rank = tuple[bool, int]
 
 
 def preferred_leader(group_id: bytes, ranks: Mapping[bytes, Rank]) -> bytes:
@@ -120,7 +120,7 @@ class LeaderMover:
             await asyncio.wait(tasks)
 
     def _on_outranked(self, running: RunningGroup) -> None:
-        if running not in self._hand_overs and _better_fits(running):
+        if running not in self._hand_overs and _successors(running):
             task = asyncio.create_task(_hand_over(running), name="mosaik leader move")
             self._hand_overs[running] = task
             task.add_done_callback(lambda _: self._hand_overs.pop(running))
@@ -172,11 +172,11 @@ class LeaderMover:
         await _request_transfer(running, target.remote)
 
 
-async def _request_transfer(running: RunningGroup, peer: bytes) -> None:
+async def _request_transfer(running: RunningGroup, peer: bytes, *, pin: bool = False) -> None:
     # After a failure, a later round tries again.
     with suppress(MosaikError, TimeoutError):
         async with asyncio.timeout(running.leader_timeout):
-            await running.requests.change(partial(TransferLeadership, peer=peer))
+            await running.requests.change(partial(TransferLeadership, peer=peer, pin=pin))
 
 
 async def _hand_over(running: RunningGroup) -> None:
@@ -185,12 +185,12 @@ async def _hand_over(running: RunningGroup) -> None:
     pauses = Backoff(timeout, _MAX_FIT_TIMEOUTS * timeout)
     attempts = Counter[bytes]()
     required_index = running.state.commit_index
-    while _better_fits(running):
+    while _successors(running):
         commit_index = running.state.commit_index
         await statuses.refresh()
         ready = {
             peer: rank
-            for peer, rank in _better_fits(running).items()
+            for peer, rank in _successors(running).items()
             if _can_lead(statuses.recent(peer), required_index)
         }
         required_index, pause = commit_index, running.settings.heartbeat_interval
@@ -200,9 +200,9 @@ async def _hand_over(running: RunningGroup) -> None:
             untried = {peer: rank for peer, rank in ready.items() if attempts[peer] == fewest}
             target = preferred_leader(running.config.group_id, untried)
             attempts[target] += 1
-            message = f"handing over to {short(target)}, whose code fits the data better"
+            message = f"handing over to {short(target)}, whose code fits the data or a call better"
             running.activity.record("handing_over", message)
-            await _request_transfer(running, target)
+            await _request_transfer(running, target, pin=True)
             pause = pauses.next()
         with suppress(TimeoutError):
             await asyncio.wait_for(running.stopping.wait(), pause)
@@ -212,21 +212,24 @@ def _ranks(running: RunningGroup) -> dict[bytes, Rank]:
     """Return the rank of this node and of each reachable voter."""
     core, own = running.port.core, running.host.fitness.own
     return {
-        peer: (bond.peer_fit if (bond := running.bonds.get(peer)) else own, reluctance)
+        peer: (
+            (it.peer_fit if (it := running.bonds.get(peer)) else own) is Fit.UNREADABLE,
+            reluctance,
+        )
         for peer, reluctance in (core.reluctances() if core else {}).items()
     }
 
 
-def _better_fits(running: RunningGroup) -> dict[bytes, Rank]:
+def _successors(running: RunningGroup) -> dict[bytes, Rank]:
     """Return the voters with better code, if this node leads the group and should hand over to one."""
     core, host = running.port.core, running.host
     if core is None or running.closing or running.has_ended or not core.view.is_leader:
         return {}
-    own = host.fitness.own
-    overrides_pin = own is Fit.UNREADABLE or bool(host.deferrals.reason)
-    if core.is_transferring or (core.is_pinned and not overrides_pin):
+    is_due = host.fitness.own is Fit.UNREADABLE or host.deferrals.needs_other_code
+    if core.is_transferring or not is_due:
         return {}
-    return {peer: rank for peer, rank in _ranks(running).items() if rank[0] < own}
+    better = host.fitness.better_voters()
+    return {peer: rank for peer, rank in _ranks(running).items() if peer in better}
 
 
 def _target(running: RunningGroup) -> Bond | None:

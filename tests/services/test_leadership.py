@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from mosaik.groups import Reluctant
 from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.replica.bonds.wire import Fit
 from mosaik.services import leadership
 from mosaik.services.leadership import LeaderMover, preferred_leader
 from tests.groups.fakes import World, fast
@@ -63,9 +62,7 @@ def term_of(group: CounterGroup) -> int:
 def preferred(replicas: list[CounterGroup]) -> CounterGroup:
     by_peer = {bytes(peer_of(each)): each for each in replicas}
     return by_peer[
-        preferred_leader(
-            replicas[0]._running.config.group_id, dict.fromkeys(by_peer, (Fit.EXACT, 1))
-        )
+        preferred_leader(replicas[0]._running.config.group_id, dict.fromkeys(by_peer, (False, 1)))
     ]
 
 
@@ -101,10 +98,10 @@ async def run_rounds(mover: LeaderMover, group: CounterGroup) -> None:
 
 def test_preferred_leaders_of_thousand_groups_are_even_and_stable() -> None:
     groups = [Digest(f"group {number}") for number in range(1000)]
-    peers = {bytes(Digest(f"peer {number}")): (Fit.EXACT, 1) for number in range(5)}
+    peers = {bytes(Digest(f"peer {number}")): (False, 1) for number in range(5)}
     before = [preferred_leader(group, peers) for group in groups]
     assert max(collections.Counter(before).values()) <= 1.3 * 200
-    peers[before[0]] = Fit.EXACT, 3
+    peers[before[0]] = False, 3
     after = [preferred_leader(group, peers) for group in groups]
     assert [old != new for old, new in zip(before, after, strict=True)] == [
         old == before[0] for old in before

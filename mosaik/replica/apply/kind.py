@@ -36,10 +36,16 @@ Propose = Callable[[Any], asyncio.Future[Any]]
 
 
 class Hindrance(NamedTuple):
-    """Why the leader's code cannot run a command that worked before. The reason quotes no data."""
+    """Why the leader's code cannot run a command that worked before. The reason quotes no data.
+
+    Attributes:
+        is_unreadable: It has met a row that the code cannot read.
+        is_for_other_code: It waits only if a voter with better code can lead, and otherwise just fails.
+    """
 
     reason: str
     is_unreadable: bool = False
+    is_for_other_code: bool = False
 
 
 #: Gets a hindrance and whether the command can wait, and returns True if it must; see `versions.deferral`.

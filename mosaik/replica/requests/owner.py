@@ -63,6 +63,7 @@ class Requests:
         self._port = port
         self._applier = host.applier
         self._gate = host.gate
+        self._is_code_mixed = host.fitness.is_mixed
         self._append = host.leader.submit
         self._on_client_commands = host.leader.on_client_commands
         self._loop = asyncio.get_running_loop()
@@ -191,8 +192,8 @@ class Requests:
             raise
         pending: Pending[Any] = Pending(loop=self._loop)
         report = resolve_whole(many=many, feed=feed)
-        # Only the session can keep a command of `feed` behind one that may have to be repeated.
-        is_sessionless = feed and not self._sessions[""].executions
+        # Only the session can repeat a command of `feed` for other code, or keep it behind such a command.
+        is_sessionless = feed and not (self._sessions[""].executions or self._is_code_mixed())
         rest = self.codec.validate_part if len(commands) > validated else None
         request = Request(
             commands,

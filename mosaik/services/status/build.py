@@ -366,7 +366,9 @@ def _describe_pending(
     members = activation.members(view)
     reasons = [f"{peer.short} is not connected" for peer, info in members.items() if info is None]
     if obstacles := rollout.describe_obstacles():
-        reasons.append(obstacles)
+        reasons += filter(
+            None, (obstacles, view.leader and rollout.describe_leader(view.leader.peer))
+        )
     if not reasons and (failure := activation.describe_failure(view)):
         reasons.append(f"the upgrade has failed: {_WITHHELD}" if is_public else failure)
     if not reasons and (obstacle := activation.obstacle) is not None:

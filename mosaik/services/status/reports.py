@@ -195,7 +195,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         pending_changes: Up to 100 changes of this node's `Machine` that are not in force, in the words
             of ``mosaik schema check``. They are no problem.
         pending_reason: What keeps those, or the changes of another member, from being recorded, such as
-            a row that the leader has found not to fit. Empty if nothing does.
+            a row that the leader has found not to fit. Empty if nothing does. While the members differ, it
+            also says whose code runs the commands.
         kind: ``"durable"`` or ``"volatile"``, as decided at bootstrap. None until this node has a
             configuration.
         members: The members of the latest configuration.

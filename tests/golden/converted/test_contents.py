@@ -259,9 +259,9 @@ async def test_query_waits_while_a_large_index_is_built_again(
     failed: list[object] = []
     on_query_failed = Deferrals.on_query_failed
 
-    def note(deferrals: Deferrals, query: object, error: BaseException) -> None:
+    def note(deferrals: Deferrals, query: object, *arguments: Any) -> None:
         failed.append(query)
-        on_query_failed(deferrals, query, error)
+        on_query_failed(deferrals, query, *arguments)
 
     monkeypatch.setattr(Deferrals, "on_query_failed", note)
     edits(planning.index_sweeps, "needs_slices(rows, source)", "True").plant(monkeypatch)

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 
 from mosaik.errors import CodecError, CommandFailed, Offline, OutcomeUnknown, VersionNotInForce
 from mosaik.groups import Reluctant
+from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
+from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.replica.apply.versions.deferral import Deferrals
@@ -127,7 +129,7 @@ async def test_wait_that_outlasts_the_calls_is_critical_and_an_early_call_is_not
         await follower.group.execute(NEW.add(), timeout=0.2)
     await asyncio.sleep(5 * leader.group._running.settings.forward_timeout)
     assert await problems(leader) == await problems(follower) == {"calls_refused": "critical"}
-    await last.start(OLD()).when().online()  # The wait has ended the leader's pin.
+    await last.start(OLD()).when().online()
     await until(lambda: last.group.is_leader)
     assert (await follower.group.execute(NEW.add())).result == 11
     assert not await problems(leader)
@@ -147,38 +149,84 @@ async def test_command_fails_at_once_and_is_critical_without_auto_upgrade(nodes:
     assert not await problems(node)
 
 
-@pytest.mark.slow
-async def test_leader_with_an_addition_hands_over_once_even_to_a_reluctant_member(
-    nodes: Nodes,
-) -> None:
-    first, second, old = await nodes.form(OLD(), OLD(), OLD())
-    await old.restart(OLD(), leadership=Reluctant())
+async def new_code_leads(nodes: Nodes, old: Any = OLD, new: Any = NEW) -> tuple[Node, Node]:
+    """Return the leader, and the only member with the old code, which is reluctant."""
+    first, second, last = await nodes.form(old(), old(), old())
+    await last.restart(old(), leadership=Reluctant())
     for node in first, second:
-        await node.restart(NEW())
+        await node.restart(new())
     await asyncio.sleep(5)
-    before = term(old)
-    await elect(first, nodes)
-    await asyncio.sleep(5)
-    assert (old.group.is_leader, term(old)) == (True, before + 2)
-    assert leadership._target(old.group._running) is None  # Spreading agrees.
+    if not first.group.is_leader:
+        await elect(first, nodes)
+    return first, last
 
 
-@pytest.mark.slow
-async def test_leader_that_stops_hands_over_to_the_best_code(nodes: Nodes) -> None:
-    await nodes.form(OLD(), OLD(), OLD())
+async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(nodes: Nodes) -> None:
+    new, old = await new_code_leads(nodes)
+    before = term(new)
+    await run(old, "self.limit = 20")
+    await asyncio.sleep(5)
+    assert (new.group.is_leader, term(new)) == (True, before)
+    assert leadership._target(new.group._running) is not new.group._running.bonds.get(old.peer)
+    (outcome,) = await asyncio.gather(new.group.execute(NEW.add()), return_exceptions=True)
+    assert getattr(outcome, "result", outcome) == 21
+    await asyncio.sleep(5)
+    assert (old.group.is_leader, term(old)) == (True, before + 1)
+    assert leadership._target(old.group._running) is None  # Spreading does not undo it.
+
+
+async def test_feed_that_needs_the_old_code_is_applied(nodes: Nodes) -> None:
+    new, _ = await new_code_leads(nodes)
+    await new.group.feed(NEW.add())
+    assert await read(new, "self.limit") == "11"
+
+
+async def test_timer_that_needs_the_old_code_moves_the_leadership(nodes: Nodes) -> None:
+    new, _ = await new_code_leads(nodes)
+    await run(new, "self.schedule(Shop.add(), after=0.1, key='a')")
+    await asyncio.sleep(10)
+    assert await read(new, "self.limit") == "11"
+
+
+async def test_old_caller_of_a_narrowed_argument_moves_the_leadership(nodes: Nodes) -> None:
+    wide, narrow = (
+        release(ADD, ("add(self)", f"add(self, n: {it})")) for it in ("int | None", "int")
+    )
+    new, old = await new_code_leads(nodes, wide, narrow)
+    await old.group.execute(wide.add(1))
+    assert new.group.is_leader
+    (outcome,) = await asyncio.gather(old.group.execute(wide.add(None)), return_exceptions=True)
+    assert getattr(outcome, "result", outcome) == 12
+
+
+async def heir_of_stopped_leader(nodes: Nodes, code: Any) -> tuple[Node, Node]:
+    """Give the core's first choice other code and stop the leader. Return it, and the new leader."""
+    await nodes.form(WIDE(), WIDE(), WIDE())
     leader, *followers = await nodes.by_role()
+    await run(leader, STORE_NONE)
     view = leader.group._running.view
     assert view is not None
-    # Of two equal voters, the core would choose the first.
     order = [each.peer for each in view.configuration.voters]
-    new, old = sorted(followers, key=lambda node: order.index(node.peer))
-    await new.restart(NEW())
+    first = min(followers, key=lambda node: order.index(node.peer))
+    await first.restart(code())
     await asyncio.sleep(1)
-    assert leader.group.is_leader
     before = term(leader)
     await leader.group.close()
     await asyncio.sleep(2)
-    assert (old.group.is_leader, term(old)) == (True, before + 1)
+    assert term(first) == before + 1
+    return first, next(each for each in followers if each.group.is_leader)
+
+
+async def test_leader_that_stops_does_not_prefer_the_recorded_schema(nodes: Nodes) -> None:
+    adding = release(ADD, *DAILY, field("city: str | None = ''"))
+    first, heir = await heir_of_stopped_leader(nodes, adding)
+    assert heir is first
+
+
+@pytest.mark.slow
+async def test_leader_that_stops_avoids_code_that_cannot_read(nodes: Nodes) -> None:
+    first, heir = await heir_of_stopped_leader(nodes, NARROW)
+    assert heir is not first
 
 
 @pytest.mark.slow
@@ -186,6 +234,8 @@ async def test_member_that_has_not_announced_its_fit_is_not_given_the_lead(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, follower, last = await only_new_code_runs(nodes, auto_upgrade=False)
+    with pytest.raises(VersionNotInForce):
+        await leader.group.execute(NEW.add())
     before, poll = term(leader), Fitness.poll
     running = [each.group._running.host.fitness for each in (leader, follower)]
 
@@ -235,7 +285,10 @@ async def test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_tur
         return await rewrite_store()
 
     monkeypatch.setattr(purger, "_rewrite_store", rewrite_slowly)
-    assert not (await new.group.purge()).outstanding
+    purge = asyncio.create_task(new.group.purge())
+    await until(lambda: not old.group.is_leader)
+    await new.group.execute(NEW.add(), timeout=30)
+    assert not (await purge).outstanding
     await asyncio.sleep(10)
     assert terms == [before + 1]
     assert (old.group.is_leader, term(old)) == (True, before + 2)
@@ -261,18 +314,18 @@ async def test_purge_scenario_detects_its_planted_bug(
 async def test_better_code_gets_the_leadership_only_when_it_can_serve(
     nodes: Nodes, change: dict[str, Any]
 ) -> None:
-    first, second, old = await nodes.form(OLD(), OLD(), OLD())
-    for node in first, second:
-        await node.restart(NEW())
+    first, old = await new_code_leads(nodes)
     statuses = old.group._running.mesh.statuses
     describe = statuses.describe
     assert describe is not None
     statuses.describe = lambda: replace(describe(), **change)
-    await elect(first, nodes)
+    await asyncio.sleep(5)  # The leader forgets the earlier status.
+    call = first.group.execute(NEW.add())
     await asyncio.sleep(2)
     assert first.group.is_leader
     statuses.describe = describe
-    await until(lambda: old.group.is_leader)
+    await call
+    assert old.group.is_leader
 
 
 @pytest.mark.slow
@@ -288,6 +341,7 @@ async def test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the
     await asyncio.sleep(2)
     assert await problems(narrow) == {"code_cannot_read": "critical"}
 
+    assert leadership._ranks(wide.group._running)[narrow.peer][0]  # Spreading avoids it.
     await wide.group.close()
     await until(lambda: adding.group.is_leader)
     await adding.group.transfer_leadership(narrow.peer)
@@ -301,7 +355,9 @@ async def test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the
     await run(adding, "del self.orders['a']")
     await asyncio.sleep(3)
     assert not await problems(narrow)
-    assert narrow.group.is_leader  # Its code needs no addition.
+    await adding.group.transfer_leadership(narrow.peer)
+    await asyncio.sleep(5)
+    assert narrow.group.is_leader
 
 
 @pytest.mark.slow
@@ -399,7 +455,7 @@ def test_write_check_detects_its_planted_bug(monkeypatch: pytest.MonkeyPatch) ->
 
 
 WAITS = test_deferred_commands_run_once_and_in_order_when_the_last_member_returns
-HANDS_OVER = test_leader_with_an_addition_hands_over_once_even_to_a_reluctant_member
+HANDS_OVER = test_leader_with_an_addition_stays_until_a_call_needs_the_old_code
 UNREADABLE = test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the_lead
 BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
     "no wait": (WAITS, returns(Deferrals._ends_by_itself, False)),
@@ -408,18 +464,40 @@ BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
         test_command_fails_at_once_and_is_critical_without_auto_upgrade,
         returns(Deferrals.have_failed, False),
     ),
-    "no hand-over": (HANDS_OVER, returns(leadership._better_fits, {})),
+    "no hand-over": (HANDS_OVER, returns(leadership._successors, {})),
+    "hand-over without need": (HANDS_OVER, edits(leadership._successors, " or not is_due", "")),
+    "spreading prefers the schema": (
+        HANDS_OVER,
+        edits(leadership._ranks, " is Fit.UNREADABLE", ""),
+    ),
+    "spreading undoes a hand-over": (HANDS_OVER, edits(leadership._hand_over, ", pin=True", "")),
+    "feed is not repeated": (
+        test_feed_that_needs_the_old_code_is_applied,
+        returns(Fitness.is_mixed, False),
+    ),
+    "timer is no call": (
+        test_timer_that_needs_the_old_code_moves_the_leadership,
+        edits(Tip._run, "self._defer(hindrance._replace(is_for_other_code=True), True)", "pass"),
+    ),
+    "old argument is refused": (
+        test_old_caller_of_a_narrowed_argument_moves_the_leadership,
+        returns(CommandsInForce.is_outdated, False),
+    ),
+    "stop prefers the schema": (
+        test_leader_that_stops_does_not_prefer_the_recorded_schema,
+        edits(CorePort.transfer_to_best, " is Fit.UNREADABLE", ""),
+    ),
     "stop ignores the code": (
-        test_leader_that_stops_hands_over_to_the_best_code,
-        edits(CorePort.transfer_to_best, "bond.peer_fit", "0"),
+        test_leader_that_stops_avoids_code_that_cannot_read,
+        edits(CorePort.transfer_to_best, "it.peer_fit is Fit.UNREADABLE", "0"),
     ),
     "one search": (
         UNREADABLE,
         edits(Fitness._follow_state, "self._searched != applier.applied", "self._searched is None"),
     ),
-    "pin outranks the data": (
+    "leader need not read the data": (
         UNREADABLE,
-        edits(leadership._better_fits, "own is Fit.UNREADABLE or ", ""),
+        edits(leadership._successors, "host.fitness.own is Fit.UNREADABLE or ", ""),
     ),
 }
 

@@ -24,6 +24,12 @@ def _count_known(node: Node) -> int:
     return sum(each is not None for each in running.host.activation.members(running.view).values())
 
 
+async def lead(node: Node, nodes: Nodes) -> None:
+    if (leader := (await nodes.by_role())[0]) is not node:
+        await leader.group.transfer_leadership(node.peer)
+    await asyncio.sleep(0.5)
+
+
 async def test_report_names_the_members_for_which_an_addition_waits(nodes: Nodes) -> None:
     old, new = release(), release(field("note: str = ''"))
     first, second, third = await nodes.form(old(), old(), old())
@@ -31,14 +37,19 @@ async def test_report_names_the_members_for_which_an_addition_waits(nodes: Nodes
     report = await report_once_connected(first, 3)
     assert report.pending_changes == ("field Order.note (ends the way back)",)
     waited_for = sorted(each.peer.short for each in (second, third))
-    assert report.pending_reason == f"{' and '.join(waited_for)} lack field Order.note"
+    await lead(second, nodes)
+    leads = f"the leader {second.peer.short} runs the commands, with the code in force"
+    lacking = f"{' and '.join(waited_for)} lack field Order.note"
+    assert (await first.group.inspect()).pending_reason == f"{lacking}; {leads}"
     assert "schemas_differ" not in [each.code for each in report.problems]
 
+    await lead(first, nodes)
     report = await report_once_connected(second, 3)
     assert report.pending_changes == ()
     assert report.pending_reason == (
         f"{' and '.join(waited_for)} still have the code in force, "
-        f"but {first.peer.short} differs in field Order.note"
+        f"but {first.peer.short} differs in field Order.note; "
+        f"the leader {first.peer.short} runs the commands, with new code"
     )
     with pytest.raises(VersionNotInForce, match="Start every member with the new code"):
         await second.group.upgrade()

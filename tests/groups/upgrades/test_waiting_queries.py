@@ -113,6 +113,30 @@ async def test_client_gets_its_answer_from_a_member_with_the_previous_code(
     assert not await problems(follower)
 
 
+async def test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(
+    nodes: Nodes, world: World
+) -> None:
+    leader, old, _ = await nodes.form(OLD(), OLD(), OLD())
+    await run(leader, "self.orders['a'] = Order(1)")
+    await leader.restart(NEW())
+    await lead(leader, nodes)
+    with pytest.raises(QueryOffline):
+        await leader.group.query(NEW.count())
+    assert leader.group.is_leader
+    async with client_of(world, leader) as client:
+        assert await asyncio.gather(client.query(OLD.count()), return_exceptions=True) == [1]
+    assert await read(old, "self.limit") == "10"
+
+
+@pytest.mark.slow
+async def test_hand_over_for_a_query_detects_its_planted_bug(
+    nodes: Nodes, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(Deferrals.on_query_failed, "self._client_period = period", "pass").plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(nodes, world)
+
+
 async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(nodes: Nodes) -> None:
     (node,) = await nodes.form(OLD(), auto_upgrade=False)
     await node.restart(release(attribute("daily: Table[int, int]"), attribute("tax: int = 7"))())

@@ -167,6 +167,14 @@ class CommandsInForce:
             self._require_defaults(call, "it passes", has_caller=has_caller)
         return command
 
+    def is_outdated(self, call: bytes) -> bool:
+        """Return True if a command has a value that the schema in force allows, and this code does not."""
+        try:
+            self.read(call)
+        except CodecError as error:
+            return isinstance(error.__cause__, Lacking)
+        return False
+
     def admit_query(self, call: bytes) -> None:
         """Raise `VersionNotInForce` if a query passes a value for a retired part.
 

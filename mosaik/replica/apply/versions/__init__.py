@@ -14,7 +14,7 @@ migrated by the leader alone; see `mosaik.machines.machine.replication.leader.mi
 * `protocol` tells which release of mosaik all members have. The same specs hold that.
 * `activation` decides when the leader appends a spec, and keeps requests that are too new out of the log.
 * `rollout` tells whether the members declare the same schema, so that its additions can be recorded.
-* `fitness` tells how well this node's code suits the schema in force, and so whether it should lead.
+* `fitness` tells how well this node's code suits the schema in force, and so whether it can lead.
 * `deferral` decides which commands wait for a new schema or another leader.
 * `code` compares the log's specs with this node's code.
 * `failure` tells the members why a spec did not come into force.

@@ -98,8 +98,8 @@ class VersionGate:
         self._encode_answer = internals_of(machine).encode_answer
         #: The name of the credential whose query is running, or None.
         self.caller: str | None = None
-        #: It raises `QueryDeferred` if the query should wait.
-        self.on_query_failed: Callable[[object, Exception], None] = lambda query, error: None
+        #: It also gets whether the caller is remote, and raises `QueryDeferred` if the query should wait.
+        self.on_query_failed: Callable[[object, Exception, bool], None] = lambda *_: None
 
     @property
     def is_open(self) -> bool:
@@ -131,7 +131,7 @@ class VersionGate:
             message = "query not served: this node is rebuilding its rows. Retrying is safe"
             raise QueryOffline(message, query) from error
         except Exception as error:
-            self.on_query_failed(query, error)
+            self.on_query_failed(query, error, is_remote)
             if is_unexpected(error) or isinstance(error, FrameTooLarge):
                 report_query_failure(self._port, self._applier.applied, query.__class__, error)
             raise

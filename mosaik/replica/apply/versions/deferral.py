@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-Such a command fits the schema in force, but its new body needs an addition, or meets a value that the
-leader's code cannot read. It is *deferred* if that is about to end without an operator: because a member
+Such a command fits the schema in force, but its new body needs an addition, or it has or meets a value that
+the leader's code cannot read. It is *deferred* if that is about to end without an operator: because a member
 with better code can lead, or because the group records the new schema once every member has it.
 
 A deferred command is logged without effects, and uses up neither its sequence number nor its key. Its sender
@@ -13,7 +13,7 @@ it, so it cannot be deferred. The leader also defers slow commands in this way, 
 
 A query that has begun to read an index which is not built is deferred too, by the member that runs it. That
 member's `ReadQueue`, or the client, repeats it until its timeout. No other call waits for it. A client moves
-to the leader meanwhile, which has the previous code as long as any voter does.
+to the leader meanwhile, which hands over to the previous code if any voter has that.
 
 Any other such call fails. The status reports all of these until their cause is gone.
 """
@@ -25,6 +25,7 @@ from typing import Final
 from mosaik._util.pacing import pause_after
 from mosaik.consensus import View
 from mosaik.errors import AdditionNotInForce, QueryOffline
+from mosaik.primitives.entry import InternalCommand
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.kind import Hindrance, Leader
 from mosaik.replica.apply.versions.activation import Activation
@@ -46,7 +47,9 @@ def lacking_addition(applier: Applier, call: object, error: BaseException) -> Hi
     """Return the hindrance if a command or query that is not new has failed for an addition."""
     if not isinstance(error, AdditionNotInForce) or error.is_retired:
         return None
-    if not applier.code.is_established(call, applier.machine_spec):
+    # A timer or a task runs a command on behalf of an earlier call.
+    is_internal = isinstance(call, InternalCommand)
+    if not (is_internal or applier.code.is_established(call, applier.machine_spec)):
         return None
     return Hindrance(text_of(error).removeprefix("not applied: ").partition(". ")[0])
 
@@ -79,11 +82,17 @@ class Deferrals:
         self._first_attempt = self._last_attempt = -inf
         self.have_queries_failed = False
         """True if queries were refused for the `query_reason`, or have waited for their timeout."""
+        #: The term and the schema in which a client's query was hindered on this leader.
+        self._client_period: tuple[int, bytes] | None = None
 
-    def on_query_failed(self, query: object, error: BaseException) -> None:
+    def on_query_failed(self, query: object, error: BaseException, is_remote: bool) -> None:
         """Remember the error if a deployment has caused it. Raise `QueryDeferred` if the query must wait."""
         if (hindrance := lacking_addition(self._applier, query, error)) is None:
             return
+        # A member runs its own queries whoever leads, but a client follows the leader.
+        if is_remote and (period := self._current_period()) not in (None, self._client_period):
+            self._client_period = period
+            self._port.wake()
         now = self._clock()
         if not self.query_reason:
             self._first_attempt, self.have_queries_failed = now, False
@@ -91,6 +100,7 @@ class Deferrals:
         self._hindered_query = structure_of(self._applier.machine_spec), hindrance.reason
         view, waited = self._port.view, now - self._first_attempt
         is_deferred = view is None or self._is_addition_expected(view)
+        is_deferred |= is_remote and bool(self._fitness.better_voters())
         is_last = waited + pause_after(waited) >= self._port.settings.query_timeout
         self.have_queries_failed |= is_last or not is_deferred
         if is_deferred:
@@ -112,12 +122,14 @@ class Deferrals:
 
     def defer(self, hindrance: Hindrance, can_wait: bool) -> bool:
         """Return True if a command must be deferred, and False if it must fail."""
+        if hindrance.is_for_other_code and not self._fitness.better_voters():
+            return False
         if hindrance.is_unreadable:
             self._fitness.on_read_failed(hindrance.reason)
         if not self.reason:
             self._period, self._since = self._current_period(), self._clock()
             self._has_refused = False
-            self._port.wake()  # A pinned leader may now have to hand over.
+            self._port.wake()  # This leader may now have to hand over.
         self._hindrance = hindrance
         is_deferred = can_wait and self._ends_by_itself(hindrance)
         self._has_refused |= not is_deferred
@@ -150,6 +162,12 @@ class Deferrals:
             return ""
         lasts = self._fitness.misfit if self._hindrance.is_unreadable else self._lacks_addition()
         return self._hindrance.reason[:_MAX_REASON] if lasts else ""
+
+    @property
+    def needs_other_code(self) -> bool:
+        """True if this node leads, and a call in its term has needed the previous code."""
+        period = self._client_period
+        return bool(self.reason) or (period is not None and period == self._current_period())
 
     def have_failed(self, timeout: float) -> bool:
         """Return True if calls were refused for the `reason`, or have waited for ``timeout`` seconds."""

@@ -1,10 +1,10 @@
-"""How well this node's code suits the schema in force and the data, which decides who should lead.
+"""How well this node's code suits the schema in force and the data, which decides who can lead.
 
 Theory of operation
 -------------------
 Only the leader runs a `Machine`'s commands, so its code decides which of them work. Each member judges its
 own code, and announces the `Fit` to its peers whenever that changes. `mosaik.services.leadership` moves the
-leadership to a better one.
+leadership to a better one if the leader cannot read the data, or if a call needs that.
 
 Code that differs from the schema may be unable to read some rows, and another leader may store such a row at
 any time. So that member keeps searching its rows, in slices. It reads all of them once, and then those that
@@ -65,9 +65,19 @@ class Fitness:
             return []
         return [bond.remote for bond in self._voters() if bond.peer_fit < own]
 
-    def has_equal(self) -> bool:
-        """Return True if the code of some bonded voter fits at least as well."""
-        return any(bond.peer_fit <= self.own for bond in self._voters())
+    def is_replaceable(self) -> bool:
+        """Return True if some bonded voter could lead, and would not hand the leadership back.
+
+        A pinned leader may have been chosen because a call needs its code.
+        """
+        is_pinned = self._port.core is not None and self._port.core.is_pinned
+        worst = self.own if is_pinned else max(self.own, Fit.NEEDS_ADDITION)
+        return any(bond.peer_fit <= worst for bond in self._voters())
+
+    def is_mixed(self) -> bool:
+        """Return True if the code of some bonded peer fits better or worse."""
+        own = self.own
+        return any(bond.peer_fit is not own for bond in self._port.bonds)
 
     def _voters(self) -> list[Bond]:
         view = self._port.view
@@ -75,7 +85,7 @@ class Fitness:
         return [bond for voter in voters if (bond := self._port.bonds.get(voter.peer)) is not None]
 
     def poll(self) -> None:
-        """Do `announce`, and have a peer with better code lead."""
+        """Do `announce`, and let a leader consider handing over to better code."""
         self.announce()
         view = self._port.view
         if view is not None and view.is_leader and self.better_voters():

@@ -43,6 +43,14 @@ class Rollout:
         """Say which members keep this node's changes from being recorded, or return ""."""
         return "" if self.is_unanimous else self._describe_differences()
 
+    def describe_leader(self, leader: bytes) -> str:
+        """Say whose code runs the commands, or return "" if the leader is not connected."""
+        peer = PeerId.from_bytes(leader)
+        if (structure := self._structures.get(peer)) is None:
+            return ""
+        code = "the code in force" if structure == structure_of(self._spec) else "new code"
+        return f"the leader {peer.short} runs the commands, with {code}"
+
     def describe_conflict(self) -> str:
         """Describe a difference that is more than a rollout in progress, or return ""."""
         if len({*self._structures.values()} - {structure_of(self._spec)}) > 1:

@@ -56,6 +56,7 @@ _MAX_SLOW: Final = 1024
 #: The outcomes that use up no sequence number.
 _NOT_RUN: Final = (CommandStatus.TOO_NEW, CommandStatus.DEFERRED)
 _LETS_OTHERS_PASS: Final = b"its caller's earlier commands were slow, so other callers went first"
+_OUTDATED: Final = Hindrance("it passes a value that the new code lacks", is_for_other_code=True)
 
 #: Gets the index, the command and its exception. A command that cannot be decoded comes as its bytes.
 FailureHandler = Callable[[int, object, BaseException], None]
@@ -190,6 +191,8 @@ class Tip(Executor):
         try:
             command = self._runner.commands.admit(payload, checked)
         except AdditionNotInForce as error:
+            if self._runner.commands.is_outdated(payload) and self._defer(_OUTDATED, bool(number)):
+                return _deferred(_OUTDATED)
             if error.is_retired:
                 self._on_failed(context.cursor.index, payload, error)
             encoded = self._sessions.codec.encode(error)
@@ -214,9 +217,12 @@ class Tip(Executor):
                 self._runner.health.on_success("command", name_of(command.__class__))
             return evaluated
         hindrance = self._hindrance(command, evaluated.error)
+        if hindrance is not None and isinstance(command, InternalCommand):
+            # Its failure schedules its next attempt, which another leader may then make.
+            self._defer(hindrance._replace(is_for_other_code=True), True)
+            hindrance = None
         if hindrance is not None and self._defer(hindrance, number is not None):
-            reason = f"it waits for the new schema or another leader: {hindrance.reason}"
-            return _without_changes(CommandStatus.DEFERRED, reason.encode(errors="replace"))
+            return _deferred(hindrance)
         # An early call is no fault, but a timer has no caller that would learn of the delay.
         is_early = (
             isinstance(evaluated.error, AdditionNotInForce)
@@ -276,8 +282,6 @@ class Tip(Executor):
 
         Either this code cannot read a stored row, or the command needs an addition that is not yet in force.
         """
-        if isinstance(command, InternalCommand):  # Its failure schedules its next attempt.
-            return None
         if isinstance(error, CodecError) and isinstance(error.__cause__, RowDoesNotFit):
             return Hindrance(str(error.__cause__), is_unreadable=True)
         return lacking_addition(self._applier, command, error)
@@ -294,6 +298,11 @@ class Tip(Executor):
         self._slow[identity] = None
         if len(self._slow) > _MAX_SLOW:
             del self._slow[next(iter(self._slow))]
+
+
+def _deferred(hindrance: Hindrance) -> Evaluated:
+    reason = f"it waits for the new schema or another leader: {hindrance.reason}"
+    return _without_changes(CommandStatus.DEFERRED, reason.encode(errors="replace"))
 
 
 def _without_changes(status: CommandStatus, result: bytes) -> Evaluated:
