@@ -69,11 +69,12 @@ def test_no_rejection_that_mosaik_raises_shows_its_message() -> None:
     root = Path(errors.__file__).parent
     sources = {it.relative_to(root).as_posix(): it.read_text("utf-8") for it in root.rglob("*.py")}
     plain = {name for name, text in sources.items() if re.search(r"\bRejected\((?!\))", text)}
-    # The class itself, an example in a docstring, and a copy of the application's own text.
+    # The class itself, an example in a docstring, and copies of the application's own text.
     assert plain == {
         "errors.py",
         "machines/machine/base.py",
         "machines/machine/evaluation/runner.py",
+        "machines/machine/returned/codec.py",
     }
     for name, text in sources.items():
         if re.search(r"^class \w+\((Rejected|InvalidRequest)", text, re.MULTILINE):

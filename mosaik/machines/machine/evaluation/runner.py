@@ -18,6 +18,7 @@ An instance that has joined no group keeps real objects for its attributes, so t
 calls. They are converted to rows whenever rows are needed.
 """
 
+import logging
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -118,6 +119,9 @@ from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.read_only import read_only_copy
 from mosaik.state_machine.values.table import Bounds, Table, set_key_type
 
+log = logging.getLogger("mosaik.groups")
+
+_MAX_LOGGED_REJECTIONS: Final = 256
 #: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
 SNAPSHOT_MAGIC: Final = b"\0rows1"
 _ENTRY_BYTES: Final = 16 << 20
@@ -156,7 +160,8 @@ class Runner:
         self._defaults = OF_CODE
         self._has_pending_arguments = False
         self.commands = CommandsInForce(definition, self.spec)
-        self.returned = Returned(definition, self.spec)
+        self.returned = Returned(definition, self.spec, self._sends_as_plain)
+        self._logged_rejections: Final[set[str]] = set()
         self._workspace = Workspace(definition.state)
         #: The workspace of commands, which has the schema of that spec.
         self._in_force = self._workspace
@@ -197,6 +202,14 @@ class Runner:
         """Return the codecs for results and events under a machine spec, by default the one in force."""
         return self.returned if spec is None else Returned(self.definition, spec)
 
+    def _sends_as_plain(self, problem: str) -> bool:
+        """Log once why a rejection loses its class. A test's harness fails the call instead."""
+        logged = self._logged_rejections
+        if self.is_replica and problem not in logged and len(logged) < _MAX_LOGGED_REJECTIONS:
+            logged.add(problem)
+            log.warning("%s. Until then, its callers get a plain Rejected", problem)
+        return self.is_replica
+
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """Switch to replicated mode, in which only effects change the state.
 
@@ -212,7 +225,7 @@ class Runner:
         self.spec = spec
         self.commands = CommandsInForce(self.definition, spec)
         self.schema = schema = self.definition.row_schema(spec)
-        self.returned = Returned(self.definition, spec)
+        self.returned = Returned(self.definition, spec, self._sends_as_plain)
         self._defaults = defaults = read_defaults(state, schema)
         self._has_pending_arguments = has_pending_arguments(spec)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)

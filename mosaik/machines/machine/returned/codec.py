@@ -1,6 +1,6 @@
 """`ReturnedCodec`: a `ResultCodec` that also keeps rejections readable across changes of the schema."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ from mosaik.encoding.records import RecordField
 from mosaik.errors import CodecError, ErrorResult, Rejected
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.returned.classes import RETIRED, Gaps, ReturnedClasses
+from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.values.classes import name_of
 from mosaik.state_machine.values.copying import ancestry, copy_value, find_rejection, rebuild
 from mosaik.state_machine.values.rejections import rejection_fields
@@ -25,12 +26,22 @@ class ReturnedCodec(ResultCodec):
 
     A listed rejection is written as a record is: with the stored names of its attributes, and with the
     `fields` of its class. A reader that cannot fill a gap gets the nearest base class that it can read.
+
+    `as_plain` gets what is wrong with a rejection that the schema does not describe. If it returns True,
+    that is written as a plain `Rejected`.
     """
 
-    def __init__(self, definition: Definition, gaps: Gaps, classes: ReturnedClasses) -> None:
+    def __init__(
+        self,
+        definition: Definition,
+        gaps: Gaps,
+        classes: ReturnedClasses,
+        as_plain: Callable[[str], bool],
+    ) -> None:
         super().__init__((), classes=classes)
         self._definition: Final = definition
         self._gaps: Final = gaps
+        self._as_plain: Final = as_plain
 
     def _declare_rejection(self, cls: type[ErrorResult]) -> None:
         """Declare nothing, because the schema already contains the classes of all rejections."""
@@ -39,7 +50,12 @@ class ReturnedCodec(ResultCodec):
         cls = type(rejection)
         if not issubclass(cls, Rejected):
             return super()._encode_rejection(rejection)
-        fields = self._checked_fields(cls, vars(rejection))
+        try:
+            fields = self._checked_fields(cls, vars(rejection))
+        except UnsupportedValue as error:
+            if not self._as_plain(str(error)):
+                raise
+            return self._encode_rejection(Rejected(text_of(rejection)))
         attributes = {name: self._encode_part(it) for name, it in _notes(vars(rejection)).items()}
         names: list[str] = []
         for field in fields:

@@ -28,9 +28,18 @@ from mosaik.state_machine.values.unknown import Unknown, replace_unknown_literal
 
 
 class Returned:
-    """The codecs for results and events. They are built lazily, since a replay may pass many schemas."""
+    """The codecs for results and events. They are built lazily, since a replay may pass many schemas.
 
-    def __init__(self, definition: Definition, spec: MachineSpec) -> None:
+    See `ReturnedCodec` for `as_plain`.
+    """
+
+    def __init__(
+        self,
+        definition: Definition,
+        spec: MachineSpec,
+        as_plain: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        self._as_plain: Final = as_plain
         self._definition: Final = definition
         self._spec: Final = spec
 
@@ -40,7 +49,7 @@ class Returned:
 
     def _codec(self, writable: set[str], advise: Callable[[Any], str]) -> ReturnedCodec:
         classes = ReturnedClasses(self._gaps, writable, advise)
-        return ReturnedCodec(self._definition, self._gaps, classes)
+        return ReturnedCodec(self._definition, self._gaps, classes, self._as_plain)
 
     def _tags_within(self, of: Type) -> set[str]:
         return set(map(tag_of, self._definition.description.reachable([of]))) - {""}

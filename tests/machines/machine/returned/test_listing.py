@@ -1,18 +1,24 @@
 """No result, event or rejection has a class that the description lacks."""
 
+import asyncio
 import re
 from typing import Any
 
 import pytest
 
+from mosaik import Client
 from mosaik.coordination import watch
 from mosaik.errors import CodecError, CommandFailed, ConfigError, PermissionDenied, Rejected
 from mosaik.machines import KeyValue
+from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.returned.classes import ReturnedClasses
 from mosaik.testing import MachineHarness
+from mosaik.web import http_error
 from tests.client.member import member
+from tests.groups.fakes import KEY
 from tests.machines.machine.returned.shop import names_of, shop
-from tests.planting import edits
+from tests.planting import edits, returns
+from tests.support.members import Members
 
 MORE = (
     "def receipt(",
@@ -69,6 +75,36 @@ def test_unlisted_rejection_fails_with_a_line_that_works() -> None:
     with pytest.raises(Rejected) as raised:
         _run(shop(MORE, ("rejections=[Declined]", listing)), "raise Short(3)")
     assert vars(raised.value) == {"by": 3}
+
+
+async def test_group_sends_an_unlisted_rejection_as_a_plain_one_and_logs_the_line(
+    members: Members, caplog: pytest.LogCaptureFixture
+) -> None:
+    leader, follower, _ = await members.form(3, machine=SHOP)
+    world, statement = members.world, "raise Short(3)"
+    options: Any = {"bootstrap": leader.node.transport.addresses, "transport": world.hub.bind}
+    async with Client(world.network, machine=SHOP(), key=KEY, **options) as client:
+        errors: Any = await asyncio.gather(
+            follower.group.execute(SHOP.run(statement), idempotency_key="k"),
+            follower.group.execute(SHOP.run(statement), idempotency_key="k"),
+            client.execute(SHOP.run(statement)),
+            client.query(SHOP.read(statement)),
+            return_exceptions=True,
+        )
+    assert [type(each) for each in errors] == [Rejected] * 4
+    assert [http_error(each).status for each in errors] == [409] * 4
+    assert caplog.text.count("rejections=[Declined, Short]") == 1
+
+
+@pytest.mark.slow
+async def test_plain_rejection_detects_its_planted_bug(
+    members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    returns(Runner._sends_as_plain, False).plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test_group_sends_an_unlisted_rejection_as_a_plain_one_and_logs_the_line(
+            members, caplog
+        )
 
 
 @pytest.mark.parametrize(
