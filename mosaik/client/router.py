@@ -16,6 +16,9 @@ clients that have no member yet. The router keeps the current connection until i
 so a leader that the client cannot reach costs only a few dials. Before it switches, it lets the
 current member answer the commands that it has, which keeps them in order.
 
+During a rollout, the member may lack the code for a call. The router then looks for one that has it, and
+stays there until the leader has it too. It does so at once, but pauses after a search that has found none.
+
 Failed searches back off exponentially, with jitter. Otherwise a thousand clients would occupy the
 members with TLS handshakes during an election.
 """
@@ -43,6 +46,7 @@ from mosaik.errors import (
     PermissionDenied,
     WrongKey,
 )
+from mosaik.replica.identity.credential import Credential
 from mosaik.services.server.wire import ALL_ANSWERED, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
@@ -92,6 +96,10 @@ class Router:
         self._connected_at = -math.inf
         #: Since when every search has ended with refusals alone.
         self._refused_at = math.inf
+        #: The loop time before which no search for other code starts.
+        self._other_code_from = -math.inf
+        dispatcher.on_parked = self._changed.set
+        dispatcher.has_credential = isinstance(credentials.key, Credential)
         self._task = asyncio.get_running_loop().create_task(self._run(), name="mosaik client")
 
     async def close(self) -> None:
@@ -112,6 +120,8 @@ class Router:
                 self._leave(current, "the client follows a new cluster")
             elif current.status.draining:
                 await self._improve(current)
+            elif self._dispatcher.parked and not current.status.problem:
+                await self._find_other_code(current)
             elif current.is_leader and not current.status.problem:
                 await self._changed.wait()
             elif current.status.problem:
@@ -174,7 +184,12 @@ class Router:
                 return True
             if not search.cluster.accepts(status.cluster):
                 return True
-            return not other.status.problem and (other.is_leader or bool(current.status.problem))
+            if other.status.problem or current.status.problem:
+                return not other.status.problem
+            needed, suits = self._dispatcher.needed, self._dispatcher.suits
+            return other.is_leader and (
+                not needed or suits(needed, other) or not suits(needed, current)
+            )
 
         stop = None if status.draining else self._changed
         on_error, avoid = partial(self._on_dial_error, []), [current.link.remote]
@@ -185,6 +200,36 @@ class Router:
         if found is None:
             await self._back_off(_MAX_URGENT_DELAY if status.problem else _MAX_DELAY)
             return
+        await self._move(current, found)
+
+    async def _find_other_code(self, current: Connection) -> None:
+        """Move to a member that has the code for a parked call, or have those calls decided here."""
+        dispatcher, now = self._dispatcher, asyncio.get_running_loop().time
+        await self._wait(self._other_code_from - now())
+        if self._changed.is_set():
+            return
+        parked = [*dispatcher.parked]
+        #: The calls for which some member has the code, even if it cannot serve them yet.
+        possible: set[int] = set()
+
+        def has_code(other: Connection) -> bool:
+            suited = [each for each in parked if dispatcher.suits(each, other)]
+            possible.update(each.id for each in suited)
+            if not suited or other.status.problem or other.status.draining:
+                return False
+            dispatcher.needed = suited[0]
+            return True
+
+        on_error = partial(self._on_dial_error, [])
+        found = await self._search.find(has_code, on_error, avoid=[current.link.remote])
+        if found is not None:
+            await self._move(current, found)
+            return
+        self._other_code_from = now() + _MAX_URGENT_DELAY
+        if dispatcher.connection is current:
+            dispatcher.unpark([each for each in parked if each.id not in possible])
+
+    async def _move(self, current: Connection, found: Connection) -> None:
         try:
             if current.status.leader is not None or current.status.draining:
                 await self._dispatcher.drain(current.welcome.election_timeout)

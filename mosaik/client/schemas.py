@@ -11,12 +11,15 @@ other difference that could change a value fails only the calls that it concerns
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from mosaik.errors import GroupMismatch
+from mosaik.errors import CodecError, GroupMismatch
 from mosaik.primitives.machine_spec import MachineSpec, describe_difference
 from mosaik.schema.calls.adapter import Adapter, Calls
+from mosaik.schema.calls.editor import Lacking
 from mosaik.schema.calls.names import describe_call
+from mosaik.schema.calls.reliance import Reliance
 from mosaik.schema.calls.retired import recorded_trees
 from mosaik.schema.change import Verdict
 from mosaik.schema.compare import Change, Kind, compare
@@ -45,11 +48,33 @@ _MISREAD: Final = frozenset(
 
 
 class Differences(NamedTuple):
-    """How a member's code differs from the client's. An adapter is None if it would do nothing."""
+    """How a member's code differs from the client's. An adapter is None if it would do nothing.
+
+    ``in_force`` adapts commands to the schema in force. It exists only beside ``commands``.
+    """
 
     commands: Adapter | None = None
     queries: Adapter | None = None
     may_have_new_literals: bool = False
+    reliance: Reliance = Reliance()
+    in_force: Adapter | None = None
+
+    def takes(self, call: bytes, *, is_command: bool) -> bool:
+        """Return True if the member's code has all that a call needs."""
+        return _fits(self.commands if is_command else self.queries, call)
+
+    def is_in_force(self, command: bytes) -> bool:
+        """Return True if the schema in force allows a command, which the member's code lacks."""
+        return _fits(self.in_force, command)
+
+
+def _fits(adapter: Adapter | None, call: bytes) -> bool:
+    try:
+        with suppress(CodecError):  # The member judges it.
+            _ = adapter and adapter.adapt(call)
+    except Lacking:
+        return False
+    return True
 
 
 def compare_with_member(
@@ -78,10 +103,17 @@ def compare_with_member(
     require_well_formed(declared.code)
     theirs = recorded_trees(declared.code)
     refused = _refused_calls(address, commands.tagged_like(version, theirs), declared, spec)
+    reliance = internals.reliance(declared.code, spec) if spec else Reliance()
+    refused_commands = _among(refused, commands, version)
+    adapter = commands.adapter(version, theirs, refused_commands, reliance.arguments)
     return Differences(
-        commands.adapter(version, theirs, _among(refused, commands, version)),
+        adapter,
         queries.adapter(version, theirs, _among(refused, queries, version)),
         is_newer or declared.literals != literals_digest(machine.result_type),
+        reliance,
+        commands.adapter(version, recorded_trees(spec), refused_commands)
+        if adapter and spec
+        else adapter,
     )
 
 

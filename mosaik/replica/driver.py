@@ -81,6 +81,7 @@ from mosaik.replica.bonds.wire import (
     Quiesce,
     Raft,
     Receiving,
+    RecordDefaults,
     RepairRequest,
     RepairResponse,
     SnapshotMessage,
@@ -267,6 +268,8 @@ class Driver:
             self._transfers.on_message(bond, message)
         elif isinstance(message, UpgradeRequest | UpgradeReply | UpgradeFailure):
             self._host.activation.on_message(bond, message)
+        elif isinstance(message, RecordDefaults):
+            self._host.defaults.on_request(message.relied)
         elif isinstance(message, CodeFit):
             bond.peer_fit = message.fit
             port.wake()

@@ -33,11 +33,14 @@ from mosaik.machines.machine.declarations.tasks import (
     warn_of_unlisted_tasks,
 )
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
+from mosaik.machines.machine.evaluation.pending_defaults import usage_flags_in
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.primitives.ids import Digest
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.schema.calls.reliance import Reliance
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
@@ -430,12 +433,20 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             keep_checked=self._mosaik_runner.keep_checked,
             read_older=self._mosaik_runner.read_command,
             with_earliest_keys=self._mosaik_runner.with_earliest_keys,
+            reliance=self.__reliance,
             describe_misuse=describe_misuse,
             describe_undecodable=definition.describe_undecodable,
             reset=self._mosaik_runner.reset,
             restore=self._mosaik_runner.restore,
             returned=self._mosaik_runner.returned_under,
         )
+
+    def __reliance(self, receiver: MachineSpec, spec: MachineSpec | None) -> Reliance:
+        from mosaik.machines.machine.replication.relied_defaults import reliance  # as below
+
+        runner = self._mosaik_runner
+        flags = usage_flags_in(runner.rows) if spec is None else None
+        return reliance(self.__definition, receiver, spec or runner.spec, flags)
 
     def _mosaik_kind(self) -> MachineKind:
         """Give the replica of a group the parts that replicate effects; see `kind_of`."""

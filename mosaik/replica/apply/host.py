@@ -11,6 +11,7 @@ from mosaik.replica.apply.idle_keys import IdleExpiry
 from mosaik.replica.apply.kind import Hindrance
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.replica.apply.versions.activation import Activation, VersionGate
+from mosaik.replica.apply.versions.defaults import DefaultsGate
 from mosaik.replica.apply.versions.deferral import Deferrals
 from mosaik.replica.apply.versions.fitness import Fitness
 from mosaik.replica.apply.watchers import Watchers
@@ -77,6 +78,7 @@ class MachineHost:
             port, self.applier, self._propose, self._query_context, self._defer
         )
         self.activation: Final = Activation(port, self.applier, self.gate, self.leader)
+        self.defaults: Final = DefaultsGate(port, self.applier)
         self.fitness: Final = Fitness(port, self.applier)
         self.deferrals: Final = Deferrals(
             port, self.applier, self.leader, self.activation, self.fitness

@@ -86,6 +86,7 @@ class SchemaCheck:
             in_force,
             cluster_id,
             self._declared,
+            records_defaults=True,
         )
 
     def on_bonded(self, bond: Bond) -> None:

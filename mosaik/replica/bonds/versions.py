@@ -4,9 +4,9 @@ Each end of a handshake states the range of versions that it speaks, and both us
 common. Handshake frames only ever gain fields at their end, which older nodes skip, so any two nodes
 can read each other's range.
 
-A new message needs a new version, because an unknown message ends the bond. So does a new form of log
-entry, which waits until the whole group speaks that version; see
-`mosaik.replica.apply.versions.protocol`. ``docs/reference/compatibility.md`` has the rules.
+An unknown message ends the bond. So a new one needs a new version, or a field in the handshake that
+announces it. A new form of log entry needs a new version, and waits until the whole group speaks that
+version; see `mosaik.replica.apply.versions.protocol`. ``docs/reference/compatibility.md`` has the rules.
 """
 
 from __future__ import annotations

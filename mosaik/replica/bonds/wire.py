@@ -51,6 +51,7 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
         in_force: The version in force after the last entry that it has applied.
         cluster_id: Its cluster, if it has verified its schema of that version against the log.
         declared: The digest of its `Declaration`. It is empty for a `StateMachine`.
+        records_defaults: It knows `RecordDefaults`, which 0.13 does not.
     """
 
     version: MachineVersion = 1
@@ -59,6 +60,7 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
     in_force: MachineVersion = 1
     cluster_id: Annotated[bytes, Meta(max_length=32)] = b""
     declared: Annotated[bytes, Meta(max_length=32)] = b""
+    records_defaults: bool = False
 
 
 class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
@@ -314,6 +316,12 @@ class CodeFit(_Message, frozen=True, tag=34):
     fit: Fit
 
 
+class RecordDefaults(_Message, frozen=True, tag=35):
+    """A request that the leader record encoded `ReliedDefaults`. Its only reply is the spec in the log."""
+
+    relied: bytes
+
+
 class Declaration(_Message, frozen=True, tag=32):
     """The schema of the sender's code, as the encoded `MachineSpec` with which it would start a group.
 
@@ -431,6 +439,7 @@ BondMessage = (
     | UpgradeReply
     | UpgradeFailure
     | CodeFit
+    | RecordDefaults
     | Declaration
     | SnapshotMessage
     | SnapshotPoint

@@ -42,7 +42,10 @@ FILLED_COMMANDS: Final = 256
 
 
 class Batcher:
-    """Sends queued commands in batches. ``dispatch`` returns False if the leader is unreachable."""
+    """Sends queued commands in batches.
+
+    ``dispatch`` returns False if the leader is unreachable, or if it has set another ``unsent_reason``.
+    """
 
     def __init__(
         self,
@@ -53,6 +56,7 @@ class Batcher:
         self._queue = queue
         self._in_flight = in_flight
         self._dispatch = dispatch
+        self.unsent_reason = ""
         self._retries = RetrySchedule(in_flight.timeout)
         self._window = Window(_MIN_INFLIGHT_BYTES, MAX_INFLIGHT_BYTES)
         #: When the queued commands are next considered.
@@ -149,7 +153,8 @@ class Batcher:
         room = max(self._window.limit(now) - self._in_flight.size, _MIN_BATCH_BYTES)
         batch, payloads = self._queue.take_batch(min(room, MAX_BATCH_BYTES))
         self._retries.record_attempt(leadership, now)
+        self.unsent_reason = "the leader is unreachable from this node"
         if self._dispatch(leadership, batch.token, payloads):
             self._in_flight.on_sent(batch, leadership, now)
         else:
-            self._queue.take_back(batch, "the leader is unreachable from this node")
+            self._queue.take_back(batch, self.unsent_reason)

@@ -87,7 +87,7 @@ class Requests:
             host.activation.check_forwarded,
             bytes_per_turn=self.codec.bytes_at_once,
         )
-        self._for_leader = LeaderAdapter(host.machine)
+        self._for_leader = LeaderAdapter(host)
         self._changes: set[Pending[Done | Refused]] = set()
         #: The time on the lease clock before which no renewal of the read lease is requested.
         self._renew_from = -inf
@@ -452,7 +452,7 @@ class Requests:
             self._port.turns.request()
 
     def _dispatch(self, leadership: LeaderTerm, token: int, payloads: Sequence[bytes]) -> bool:
-        """Send a batch to the leader, which may be this node. Return False if it is unreachable."""
+        """Send a batch to the leader, which may be this node. Return False if it must be held."""
         port = self._port
         if leadership.peer == port.peer:
             self._append(payloads, partial(self._on_own_reply, token), is_forwarded=False)
@@ -460,7 +460,9 @@ class Requests:
         bond = port.bonds.get(leadership.peer)
         if bond is None or bond.is_terminated or bond.awaits_declaration:
             return False
-        adapted = self._for_leader.adapt(bond, payloads)
+        if (adapted := self._for_leader.adapt(bond, payloads)) is None:
+            self._batcher.unsent_reason = "the leader has yet to record a new default"
+            return False
         offers = port.traces.offers_for(payloads) if port.traces.contexts else b""
         bond.send(Forward(token, leadership.cluster_id, leadership.term, adapted, offers))
         return True

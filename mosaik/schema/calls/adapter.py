@@ -79,12 +79,16 @@ class Calls(NamedTuple):
         return Editor(self.machine, self.kind, tree, edits).apply
 
     def adapter(
-        self, version: int, receiver: Trees, refused: Mapping[str, str] = {}
+        self,
+        version: int,
+        receiver: Trees,
+        refused: Mapping[str, str] = {},
+        added: Mapping[str, bytes] = {},
     ) -> "Adapter | None":
         """Return an `Adapter` from this code's calls to the receiver's, or None if both agree."""
         if self.tree(version) == self.of_kind(receiver) and not refused:
             return None
-        return Adapter(self, version, receiver, refused=refused)
+        return Adapter(self, version, receiver, added, refused)
 
 
 class Adapter:

@@ -234,6 +234,7 @@ class ClientConnection:
             return
         if requests.offers:
             self._group.running.port.traces.receive(requests.offers)
+        is_held = bool(requests.relied) and not self._admits(requests.relied)
         after_barrier: list[tuple[list[int], list[bytes]]] = []
         # Consecutive requests of one kind are admitted and queued together.
         for kind, version, ids, payloads in _join_alike(items):
@@ -248,6 +249,9 @@ class ClientConnection:
             self._admit(ids, payloads)
             if version > self._group.running.machine.version:
                 self._queue(self._refuse_version, ids, repeat(version))
+            elif kind is _COMMAND and is_held:
+                reason = b"the leader has yet to record a new default"
+                self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
             elif kind is _COMMAND:
                 self._queue_calls(self._check, ids, payloads)
             elif kind is _STRONG_QUERY:
@@ -268,6 +272,10 @@ class ClientConnection:
             self._confirm(after_barrier, requests.witness)
         if self._steps:
             self._group.serve(self)
+
+    def _admits(self, relied: bytes) -> bool:
+        may_record = self._caller is None and self._is_authorized()
+        return self._host.defaults.admits(relied, may_record=may_record)
 
     def _cancels_nothing(self, request: Request) -> bool:
         is_known = request.id in self._polls or request.id in self._waiting

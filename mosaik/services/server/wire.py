@@ -254,6 +254,7 @@ class Requests(msgspec.Struct, array_like=True):
         seen: The highest log index that the client has seen. No query may read an older state.
         offers: The trace contexts of its commands; see `mosaik.replica.calls.tracing`.
         witness: Evidence that was read after all its queries began; see `mosaik.replica.witness`.
+        relied: The `ReliedDefaults` of its commands; see `mosaik.replica.apply.versions.defaults`.
     """
 
     cluster: _Short
@@ -261,6 +262,7 @@ class Requests(msgspec.Struct, array_like=True):
     items: Annotated[list[Request], Meta(max_length=MAX_BATCH)]
     offers: bytes = b""
     witness: Annotated[bytes, Meta(max_length=256)] = b""
+    relied: bytes = b""
 
 
 class Outcome(IntEnum):

@@ -15,6 +15,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.adapter import Calls
 from mosaik.schema.calls.limit import CallLimit, CheckedCall
+from mosaik.schema.calls.reliance import Reliance
 from mosaik.state_machine.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
 from mosaik.state_machine.protocol.events import EventHistory
 from mosaik.state_machine.protocol.returned import ReturnedReader
@@ -149,6 +150,8 @@ class Internals(NamedTuple):
         keep_checked: Gets each long command that has passed the member's check.
         read_older: Decodes a command of older code, which the command type alone may refuse.
         with_earliest_keys: Gives keyed payloads the fingerprints that they had before any addition.
+        reliance: Returns what the commands rely on if a receiver declares some code. The second spec is the
+            one in force for a client, and None for a member.
         describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
         describe_undecodable: Returns why a peer's or a client's command could not be decoded.
         reset: Takes the place of the machine's `reset`, if that refuses callers once it has joined.
@@ -179,6 +182,7 @@ class Internals(NamedTuple):
     keep_checked: Callable[[CheckedCall], None] = lambda _call: None
     read_older: Callable[[bytes], Any] | None = None
     with_earliest_keys: Callable[[list[bytes]], list[bytes]] = list
+    reliance: Callable[[MachineSpec, MachineSpec | None], Reliance] = lambda _, __: Reliance()
     describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""
     describe_undecodable: Callable[[bytes, CodecError], str] = lambda _, error: str(error)
     reset: Callable[[], None] | None = None

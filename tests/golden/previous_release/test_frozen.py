@@ -7,9 +7,10 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from mosaik.replica.bonds.wire import StatusReply
+from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, StatusReply
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.services.server.operator_protocol import OperatorRequest
+from mosaik.services.server.wire import Requests
 from mosaik.services.status import GroupReport
 from mosaik.storage.backup.format import BackupHeader
 from tests.golden import RECORDED
@@ -21,6 +22,9 @@ APPENDED: dict[type[msgspec.Struct], list[str]] = {
     BackupHeader: [", clock_offset_ms=None"],
     RunHeader: [", clock_offset_ms=0"],
     StatusReply: [", backup=None, notices=[], backend=None, log_bytes=None"],
+    HandshakeStart: [", records_defaults=False"],
+    HandshakeEnd: [", records_defaults=False"],
+    Requests: [", relied=bytes[0]"],
     OperatorRequest: ["knows_notices=False"],
     GroupReport: [", backend=None, log_bytes=None", ", size=None"],  # Of its members and its log.
 }

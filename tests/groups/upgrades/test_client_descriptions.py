@@ -44,7 +44,7 @@ EDITS = {
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("name", EDITS)
 @pytest.mark.parametrize("members", [1, 3])
-def test_edited_query_is_refused_for_an_old_client_and_the_others_work(
+def test_edited_query_of_an_old_client_is_served_by_old_code_or_refused(
     name: str, members: int
 ) -> None:
     edit, query = EDITS[name]
@@ -52,8 +52,11 @@ def test_edited_query_is_refused_for_an_old_client_and_the_others_work(
         group.deploy(release(SOURCE, edit), *group.nodes[:members], leader=group.nodes[0])
         client = group.client(OLD)
         assert group.execute(client, OLD.Shop.pay(700)) == [700]
-        with pytest.raises(VersionNotInForce, match=r"the query Shop\.|Summary\.total"):
-            client.run(lambda it: it.query(query))
+        if members == len(group.nodes):
+            with pytest.raises(VersionNotInForce, match=r"the query Shop\.|Summary\.total"):
+                client.run(lambda it: it.query(query))
+        else:  # A member with the old code serves it.
+            assert client.run(lambda it: it.query(query)) in ("SLOW", OLD.Summary(700))
         assert client.run(lambda it: it.query(OLD.Shop.paid_so_far())) == 700
 
 
@@ -90,4 +93,4 @@ def test_large_description_reaches_members_clients_and_snapshots() -> None:
 def test_client_that_compares_no_queries_fails_the_test(monkeypatch: pytest.MonkeyPatch) -> None:
     returns(schemas._misread_calls, []).plant(monkeypatch)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        test_edited_query_is_refused_for_an_old_client_and_the_others_work("another enum", 3)
+        test_edited_query_of_an_old_client_is_served_by_old_code_or_refused("another enum", 3)

@@ -175,6 +175,18 @@ async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(nod
     assert leadership._target(old.group._running) is None  # Spreading does not undo it.
 
 
+async def test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_its_own(
+    nodes: Nodes,
+) -> None:
+    old, new = await only_the_leader_has_old_code(nodes)
+    fitness = old.group._running.host.fitness
+    assert fitness.is_replaceable()
+    await elect(new, nodes)
+    await new.group.execute(NEW.add())
+    assert old.group.is_leader
+    assert not fitness.is_replaceable()
+
+
 async def test_feed_that_needs_the_old_code_is_applied(nodes: Nodes) -> None:
     new, _ = await new_code_leads(nodes)
     await new.group.feed(NEW.add())
@@ -455,6 +467,7 @@ def test_write_check_detects_its_planted_bug(monkeypatch: pytest.MonkeyPatch) ->
 
 
 WAITS = test_deferred_commands_run_once_and_in_order_when_the_last_member_returns
+SLOW_LEADER = test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_its_own
 HANDS_OVER = test_leader_with_an_addition_stays_until_a_call_needs_the_old_code
 UNREADABLE = test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the_lead
 BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
@@ -471,6 +484,14 @@ BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
         edits(leadership._ranks, " is Fit.UNREADABLE", ""),
     ),
     "spreading undoes a hand-over": (HANDS_OVER, edits(leadership._hand_over, ", pin=True", "")),
+    "slow leader prefers the schema": (
+        SLOW_LEADER,
+        edits(Fitness.is_replaceable, "if is_pinned", "if True"),
+    ),
+    "slow leader ignores the need": (
+        SLOW_LEADER,
+        edits(Fitness.is_replaceable, "if is_pinned", "if False"),
+    ),
     "feed is not repeated": (
         test_feed_that_needs_the_old_code_is_applied,
         returns(Fitness.is_mixed, False),

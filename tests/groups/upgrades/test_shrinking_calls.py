@@ -288,7 +288,9 @@ def test_old_callers_lose_only_the_wide_calls_and_keep_their_keys() -> None:
         client = group.client(OLD)
         both = release(SOURCE, NO_FAST, ("size: int", "size: int | float"))
         group.deploy(both, first, leader=first)
-        assert_refused(group.execute(second, OLD.put("x", speed="fast"), key="k")[0], "fast")
+        assert group.execute(second, OLD.put("x", speed="fast")) == [
+            "x"
+        ]  # The old code takes over.
         group.deploy(both, second, third)
         group.deploy(release(SOURCE, NO_FAST, ("size: int", "size: float")), *group.nodes)
         assert_refused(group.execute(client, OLD.put("x", speed="fast"), key="k")[0], "fast")

@@ -1,7 +1,8 @@
 """A model of the simulated `Machine`'s recorded defaults, which is a part of `ReferenceOffice`.
 
 The default of an addition that is not in force is *pending*. Each leader replaces it with its own, or drops
-it, until a command has used it. The model derives that from the committed runs, and never reads the marks.
+it, until a command has used it or a sender relies on it. The model derives that from the committed runs and
+from what the senders ask and are told, and never reads the marks.
 """
 
 from __future__ import annotations
@@ -27,14 +28,29 @@ class ReferenceDefaults:
         self._used = Addition.NONE
         #: Those that may stay. A hook has read them, but it runs before they are recorded.
         self._read_by_hook = Addition.NONE
+        #: Those that may stay too, as a sender has asked the leader of a term for them.
+        self._requests: Final = set[tuple[int, Addition, int]]()
+        self._requested = Addition.NONE
 
     def on_hook(self, pending: Addition) -> None:
         """Follow a committed hook of code with these additions beyond the record."""
         self._read_by_hook |= pending & _OF_STATE
 
-    def on_success(self, pending: Addition, *, defers_calls: bool) -> None:
-        """Likewise for a command. Each reads the whole state, and some change a timer or add a task."""
-        self._used |= pending & (_WITH_DEFAULTS if defers_calls else _OF_STATE)
+    def on_request(self, term: int, defaults: dict[Addition, int]) -> None:
+        """Note that a sender has asked the leader of a term to record these defaults."""
+        self._requests.update((term, *each) for each in defaults.items())
+
+    def on_relied(self, defaults: dict[Addition, int]) -> None:
+        """Require that the defaults on which a command may now rely are recorded, and stay."""
+        detail = f"a command relies on {defaults}, and {self.recorded} are recorded"
+        is_recorded = defaults.items() <= self.recorded.items()
+        self._ledger.require(is_recorded, Property.RECORDED_DEFAULT, detail)
+        for each in defaults:
+            self._used |= each
+
+    def on_success(self, pending: Addition, *, keeps_calls: bool) -> None:
+        """Likewise for a command. Each reads the whole state, and some keep a call or its fingerprint."""
+        self._used |= pending & (_WITH_DEFAULTS if keeps_calls else _OF_STATE)
 
     def follow(
         self, entry: Entry[Any], old: Addition, new: Addition, defaults: dict[Addition, int]
@@ -51,14 +67,18 @@ class ReferenceDefaults:
         self._used &= ~new
         self._read_by_hook &= ~new
         self.recorded = defaults
+        for each, value in defaults.items():
+            if (entry.term, each, value) in self._requests:
+                self._requested |= each
 
     def require_recorded(self, entry: Entry[Any], release: Release, in_force: Addition) -> None:
         """Require that a leader has recorded all its defaults, and has kept no unused one of other code."""
         pending = _WITH_DEFAULTS & ~in_force
         own = dict.fromkeys(release.additions & pending, release.default)
         foreign = {it for it in pending if self.recorded.get(it) != own.get(it)}
+        kept = self._used | self._read_by_hook | self._requested
         self._ledger.require(
-            own.keys() <= self.recorded.keys() and foreign <= {*(self._used | self._read_by_hook)},
+            own.keys() <= self.recorded.keys() and foreign <= {*kept},
             Property.RECORDED_DEFAULT,
             f"{release!r} judged {entry} with the defaults {self.recorded}; used are {self._used}",
         )

@@ -190,9 +190,9 @@ class ReferenceOffice:
         self._state = Contents()
         self._version = 0
         self._in_force = Addition.NONE
-        self._defaults: Final = ReferenceDefaults(ledger)
+        self.defaults: Final = ReferenceDefaults(ledger)
         #: The recorded defaults at each log index.
-        self._defaults_at: Final = [self._defaults.recorded]
+        self._defaults_at: Final = [self.defaults.recorded]
 
     def catch_up(self) -> None:
         """Follow the entries that were committed since the last call, and check their runs."""
@@ -202,11 +202,11 @@ class ReferenceOffice:
             else:
                 self._follow_other(entry)
             self.states.append(self._state)
-            self._defaults_at.append(self._defaults.recorded)
+            self._defaults_at.append(self.defaults.recorded)
             self.held.append(self._find_held())
 
     def _find_held(self) -> Addition:
-        default = self._defaults.recorded.get(Addition.ATTRIBUTE)
+        default = self.defaults.recorded.get(Addition.ATTRIBUTE)
         found = {
             Addition.COMMAND: any(call.is_resale for _, call, _ in self.timers.values()),
             Addition.ATTRIBUTE: self._state.waiting not in (None, default),
@@ -217,6 +217,11 @@ class ReferenceOffice:
     def contents(self, index: int, release: Release) -> Contents:
         """Return what some code must read at a log index."""
         return _as_read(self.states[index], self._defaults_at[index], release)
+
+    def had_other_tip(self, release: Release) -> bool:
+        """Return True if some code has the added argument, and another default was ever recorded for it."""
+        recorded = {each.get(Addition.ARGUMENT, release.default) for each in self._defaults_at}
+        return Addition.ARGUMENT in release.additions and recorded != {release.default}
 
     def _follow_other(self, entry: Entry[Any]) -> None:
         if starts_cluster(self._metadata, entry.index):
@@ -239,7 +244,7 @@ class ReferenceOffice:
         additions, defaults = release_of(spec).additions, defaults_of(spec)
         if entry.kind is EntryKind.BOOTSTRAPPED:
             self.initial_additions = self._in_force = additions
-        self._defaults.follow(entry, self._in_force, additions, defaults)
+        self.defaults.follow(entry, self._in_force, additions, defaults)
         removed, held = self._in_force & ~additions, self.held[entry.index - 1]
         detail = f"{entry} removes {removed}, and the state holds {held}"
         self._ledger.require(removed in REMOVABLE & ~held, Property.VERSION_IN_FORCE, detail)
@@ -250,8 +255,8 @@ class ReferenceOffice:
         self._in_force = additions
 
     def _migrate(self, entry: Entry[Any], run: Run) -> None:
-        self._defaults.on_hook(run.contents.release.additions & ~self._in_force)
-        defaults = self._defaults.recorded | defaults_of(newest_spec([entry]))
+        self.defaults.on_hook(run.contents.release.additions & ~self._in_force)
+        defaults = self.defaults.recorded | defaults_of(newest_spec([entry]))
         expected = _as_read(self._state, defaults, run.contents.release)
         self._require_seen(entry, run.contents, expected)
         rows = {(run.token + each) % ARCHIVE_KEYS: run.token for each in range(MIGRATED_ROWS)}
@@ -281,7 +286,7 @@ class ReferenceOffice:
         else:
             arguments = (command.get(name) for name in Call._fields[:-1])
             call = Call._make((*arguments, command[NAME_FIELD] == "resell"))
-            outcome = self._run(entry, call)
+            outcome = self._run(entry, call, is_keyed=bool(header and header.key))
             if header is not None and _is_deferred(entry):
                 self._ledger.counts["commands deferred"] += 1
                 detail = f"{entry} was deferred, but its outcome is {outcome}"
@@ -317,10 +322,10 @@ class ReferenceOffice:
             delay = min(FIRST_RETRY_MS * 2**failures, MAX_RETRY_MS)
             self.timers[key] = entry.time_ms + delay, call, failures + 1
 
-    def _run(self, entry: Entry[Any], call: Call) -> Outcome:
+    def _run(self, entry: Entry[Any], call: Call, *, is_keyed: bool = False) -> Outcome:
         release, run = self.leaders[entry.term], self.runs.get(entry.cursor)
         self._require_may_lead(entry, release)
-        default = self._defaults.recorded.get(Addition.ARGUMENT, release.default)
+        default = self.defaults.recorded.get(Addition.ARGUMENT, release.default)
         is_default = call.tip == default and Addition.ARGUMENT in release.additions
         if not is_default and call.additions not in self._in_force & release.additions:
             self._skip(entry, "call not in force")
@@ -333,9 +338,9 @@ class ReferenceOffice:
         tip = (
             None
             if call.is_resale
-            else _read(Addition.ARGUMENT, call.tip, self._defaults.recorded, release)
+            else _read(Addition.ARGUMENT, call.tip, self.defaults.recorded, release)
         )
-        contents = _as_read(self._state, self._defaults.recorded, release)
+        contents = _as_read(self._state, self.defaults.recorded, release)
         self._require_seen(
             entry,
             (run.contents, run.tip, run.time_ms, run.version, run.caller),
@@ -347,7 +352,8 @@ class ReferenceOffice:
             defers = call.action == Action.REFUND or (
                 call.sells and (call.later is not None or is_delivered(run.token))
             )
-            self._defaults.on_success(release.additions & ~self._in_force, defers_calls=defers)
+            keeps_calls = defers or (is_keyed and call.tip is not None)
+            self.defaults.on_success(release.additions & ~self._in_force, keeps_calls=keeps_calls)
         return outcome
 
     def _act(self, entry: Entry[Any], call: Call, run: Run, release: Release) -> Outcome:
@@ -379,13 +385,13 @@ class ReferenceOffice:
         if call.later is None or call.is_resale or not call.sells:
             return False
         is_early = Addition.ARGUMENT in release.additions & ~self._in_force
-        return is_early and release.default != self._defaults.recorded.get(Addition.ARGUMENT)
+        return is_early and release.default != self.defaults.recorded.get(Addition.ARGUMENT)
 
     def _require_may_lead(self, entry: Entry[Any], release: Release) -> None:
         """Require that a leader's code fits, and that the defaults of all its state are recorded."""
         fits = release.fits(Release(self._version, self._in_force))
         self._ledger.require(fits, Property.VERSION_IN_FORCE, f"{release} judged {entry}")
-        self._defaults.require_recorded(entry, release, self._in_force)
+        self.defaults.require_recorded(entry, release, self._in_force)
 
     def _seats_without(self, number: int) -> tuple[Seat, ...]:
         return tuple(each for each in self._state.seats if each.number != number)
@@ -400,7 +406,7 @@ class ReferenceOffice:
         is_box = seat.is_box or (action == Action.BOX and Addition.MEMBER in has)
         stored = {Addition.FIELD: row, Addition.ATTRIBUTE: waiting, Addition.MEMBER: is_box or None}
         for addition in ~self._in_force:
-            if stored.pop(addition, None) not in (None, self._defaults.recorded.get(addition)):
+            if stored.pop(addition, None) not in (None, self.defaults.recorded.get(addition)):
                 self._ledger.counts["writes of an addition refused"] += 1
                 return REFUSED
         # The seat is checked first, so it decides the error of a command that has both faults.

@@ -14,6 +14,7 @@ import msgspec
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.retired import recorded_calls
+from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Schema
 from mosaik.schema.spec import contents_of
 
@@ -101,8 +102,12 @@ def release_of(spec: MachineSpec) -> Release:
 
 def defaults_of(spec: MachineSpec) -> dict[Addition, int]:
     """Return the defaults that a spec holds for additions, which need not be in force."""
+    return decode_defaults(contents_of(spec).defaults)
+
+
+def decode_defaults(recorded: EncodedDefaults) -> dict[Addition, int]:
+    """Return the values of these defaults of additions."""
     defaults: dict[Addition, int] = {}
-    recorded = contents_of(spec).defaults
     if "waiting" in recorded.attributes:
         (change,) = decode_effects(recorded.attributes["waiting"]).changes
         defaults[Addition.ATTRIBUTE] = change[-1]

@@ -298,6 +298,10 @@ class OfficeWorkload:
         else:
             self._check_outcome(handle, call, applied.result, int(applied))
 
+    def _may_lack(self, client: _Handle, call: Call) -> bool:
+        """Return True if a call has an addition, or another default than one that the group has recorded."""
+        return bool(call.additions) or self._model.had_other_tip(self._code(client).release)
+
     def _check_outcome(
         self, handle: _Handle, call: Call, result: int | Exception, index: int = 0
     ) -> None:
@@ -315,7 +319,7 @@ class OfficeWorkload:
         else:
             outcome = result
         self._world.trace(f"request {call.request} -> {outcome}")
-        if outcome == REFUSED and call.additions and isinstance(handle, Client):
+        if outcome == REFUSED and isinstance(handle, Client) and self._may_lack(handle, call):
             self._refused.add(call.request)  # A client sends nothing that its member's code lacks.
             return
         self._world.require(

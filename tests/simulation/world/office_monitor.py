@@ -21,12 +21,14 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.columns import Commands
 from mosaik.replica.apply.host import MachineHost
+from mosaik.replica.apply.versions.defaults import DefaultsGate
 from mosaik.replica.sessions.purge_state import PurgeState
 from mosaik.replica.sessions.session_table import Session, SessionTable
+from mosaik.schema.calls.reliance import relied_codec
 from tests.replica.sessions.keys.support import replicated
 from tests.simulation.checks import MonitoredNode, Property
 from tests.simulation.checks.reference_office import FIRST_RETRY_MS, MAX_RETRY_MS
-from tests.simulation.checks.release import Release
+from tests.simulation.checks.release import Release, decode_defaults
 from tests.simulation.world.box_office import BoxOffice
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -49,6 +51,25 @@ class OfficeMonitor:
         """Return the attributes to replace for the run."""
         evaluate, apply_commands = tip.Tip.evaluate, Applier._apply_commands
         on_applied, on_restored = MachineHost._on_applied, MachineHost.on_restored
+
+        admits, on_request = DefaultsGate.admits, DefaultsGate.on_request
+
+        def admit_and_check(gate: DefaultsGate, encoded: bytes, *, may_record: bool = True) -> bool:
+            is_admitted = admits(gate, encoded, may_record=may_record)
+            if is_admitted and may_record:
+                with self._context.checking():
+                    office = self._context.office(self._node.cluster_id)
+                    office.catch_up()
+                    office.defaults.on_relied(
+                        decode_defaults(relied_codec.decode(encoded).defaults)
+                    )
+            return is_admitted
+
+        def record_request(gate: DefaultsGate, encoded: bytes) -> None:
+            if (view := gate._port.view) is not None and view.is_leader:
+                defaults = decode_defaults(relied_codec.decode(encoded).defaults)
+                self._context.office(view.cluster_id).defaults.on_request(view.term, defaults)
+            on_request(gate, encoded)
 
         def evaluate_and_record(
             this: tip.Tip, payloads: list[bytes], position: Position, timeout: float
@@ -82,6 +103,8 @@ class OfficeMonitor:
         rng = self._context.rng
         return [
             (tip.Tip, "evaluate", evaluate_and_record),
+            (DefaultsGate, "admits", admit_and_check),
+            (DefaultsGate, "on_request", record_request),
             (Applier, "_apply_commands", check_and_apply),
             (MachineHost, "_on_applied", check_applied),
             (MachineHost, "on_restored", check_restored),

@@ -212,6 +212,10 @@ class CommandsInForce:
         except Lacking as lacking:
             raise AdditionNotInForce.of(f"{use} {lacking}") from None
 
+    def omits(self, call: bytes) -> bool:
+        """Return True if an admitted command has a part that is not in force."""
+        return self.limit(call, "it needs") != call
+
     def with_earliest_keys(self, payloads: list[bytes], seconds: float = inf) -> list[bytes]:
         """Recompute the fingerprints of idempotency keys as they were before any argument was added.
 

@@ -21,13 +21,14 @@ class Draft:
     """The leader's private copy of the rows, with the revision of the newest event.
 
     `follows_commands` tells the hooks that a command has led to these rows. `row_check` has checked an
-    earlier fork for the spec that they precede.
+    earlier fork for the spec that they precede. `usage_flags` are set together with that spec.
     """
 
     rows: Rows
     event_revision: int
     follows_commands: bool = False
     row_check: RowCheck | None = None
+    usage_flags: frozenset[str] = frozenset()
 
     def timer(self, key: str) -> Timer | None:
         return find_timer(self.rows, key)

@@ -8,6 +8,8 @@ such a command should leave nothing behind.
 
 So the effects of the first such command also define a row, the *usage flag* of that default. A flag may be
 set without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
+A leader that lacks the default sets the flag at a sender's request; see
+`mosaik.replica.apply.versions.defaults`.
 
 Code whose type does not allow a flagged default is refused at its start. If it is running already, it must
 not stop, because a majority may have it. It then leaves the default in the spec, fails the calls that use an
@@ -24,7 +26,7 @@ from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.schema.model import ANY, Class, ClassKind, tag_of
 
 _PREFIX: Final = "@default "
-#: The flag of all arguments, which timers and tasks leave out in the same way.
+#: The flag of all arguments, which timers, tasks and idempotency keys leave out in the same way.
 ARGUMENTS_FLAG: Final = _PREFIX + "arguments"
 
 

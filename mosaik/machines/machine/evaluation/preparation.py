@@ -33,6 +33,7 @@ from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
 from mosaik.machines.machine.evaluation.pending_defaults import (
     clear_usage_flags,
     drop_unused,
+    set_usage_flags,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.row_check import RowCheck, needs_row_check
@@ -141,6 +142,7 @@ class Preparation:
         if spec != old:
             is_pending = has_pending_arguments(spec)
             self._add(clear_usage_flags(rows, self._schema, has_pending_arguments=is_pending))
+        self._add(set_usage_flags(rows, self._draft.usage_flags))
         self._add(planning.start_sweeps(rows, deletions, self._hooks.context.time_ms))
         self._build_indexes(outdated)
         return self._effects

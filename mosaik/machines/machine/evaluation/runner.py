@@ -110,6 +110,7 @@ from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.schema.calls.limit import MAX_VALUES, CheckedCall
+from mosaik.schema.calls.reliance import ReliedDefaults
 from mosaik.state_machine.protocol.call_health import NEAR, CallHealth, CallKind
 from mosaik.state_machine.protocol.calls import describe_error, name_of, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -159,6 +160,8 @@ class Runner:
         self.schema: RowSchema | None = None
         self._defaults = OF_CODE
         self._has_pending_arguments = False
+        #: The defaults that a sender has asked this node to record as the leader.
+        self.relied: ReliedDefaults | None = None
         self.commands = CommandsInForce(definition, self.spec)
         self.returned = Returned(definition, self.spec, self._sends_as_plain)
         self._logged_rejections: Final[set[str]] = set()
@@ -418,9 +421,18 @@ class Runner:
         return Draft(self._visible_rows().fork(), self.history.revision)
 
     def run(
-        self, draft: Draft, command: Any, context: ApplyContext, budget: Budget, room: int
+        self,
+        draft: Draft,
+        command: Any,
+        context: ApplyContext,
+        budget: Budget,
+        room: int,
+        keyed: bytes = b"",
     ) -> Evaluated:
-        """Run a command, and advance the draft by its effects, which may take `room` bytes."""
+        """Run a command, and advance the draft by its effects, which may take `room` bytes.
+
+        `keyed` is the encoded command if it has an idempotency key, whose fingerprint may omit a default.
+        """
         timer, sweep, fired, attempts = None, None, list[Change](), 0
         if type(command) is FireTimer:
             timer = first_timer(draft.rows)
@@ -446,6 +458,9 @@ class Runner:
         try:
             effects = self._evaluate(transaction, command, timer, context.version)
             changes = effects.changes
+            is_success = effects.status is CommandStatus.SUCCEEDED
+            if keyed and self._has_pending_arguments and is_success and self.commands.omits(keyed):
+                changes = changes + set_usage_flags(draft.rows, [ARGUMENTS_FLAG])
             effects.changes = fired + changes
             if len(encoded := encode_effects(effects)) > room:
                 raise _too_large(len(encoded), room)

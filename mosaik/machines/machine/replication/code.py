@@ -23,13 +23,19 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import spec_builder
 from mosaik.machines.machine.replication.default_edits import default_flaw, edited_defaults
+from mosaik.machines.machine.replication.relied_defaults import (
+    find_unrecorded,
+    flags_of,
+    with_relied,
+)
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.machines.machine.sweeps.store import SweepKind, sweeps_in
-from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.primitives.machine_spec import MachineSpec, has_room
 from mosaik.replica.apply.applier import AnyMachine
 from mosaik.replica.apply.versions.code import MachineCode
 from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.reliance import ReliedDefaults
 from mosaik.schema.calls.retired import recorded_calls, recorded_trees
 from mosaik.schema.change import (
     SchemaChange,
@@ -98,7 +104,24 @@ class RowsCode(MachineCode):
     def amended(self, spec: MachineSpec) -> MachineSpec:
         if not spec.is_of_machine:
             return spec
-        return self._amended(spec, usage_flags_in(self._runner.rows))
+        flags = usage_flags_in(self._runner.rows)
+        if self.awaits_defaults() and (relied := self._runner.relied) is not None:
+            wanted = flags | flags_of(relied.defaults)
+            recording = self._amended(with_relied(spec, relied.defaults), wanted)
+            if has_room(recording) and find_unrecorded(relied, recording, wanted) is False:
+                return recording
+        self._runner.relied = None
+        return self._amended(spec, flags)
+
+    def find_unrecorded(self, relied: ReliedDefaults) -> bool | None:
+        return find_unrecorded(relied, self._runner.spec, usage_flags_in(self._runner.rows))
+
+    def request_defaults(self, relied: ReliedDefaults) -> None:
+        if not self.awaits_defaults():
+            self._runner.relied = relied
+
+    def awaits_defaults(self) -> bool:
+        return (relied := self._runner.relied) is not None and bool(self.find_unrecorded(relied))
 
     def has_changes(self, spec: MachineSpec) -> bool:
         if spec.version != self.version:

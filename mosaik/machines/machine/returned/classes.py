@@ -17,6 +17,7 @@ from mosaik.encoding.records import (
 )
 from mosaik.encoding.stored_names import stored_names
 from mosaik.errors import Rejected
+from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.conversion import Converter
 from mosaik.primitives.machine_spec import MachineSpec
@@ -67,6 +68,7 @@ class Gaps:
         self._version: Final = spec.version if self._exists else definition.version
         own = definition.description
         self._converter: Final = Converter(own, self.tags)
+        self._check: Final = Difference(None, own, self.schema.history.former_tags)
         self._returns_tables: Final = any(
             map(
                 is_table,
@@ -110,9 +112,11 @@ class Gaps:
 
     def recorded_default(self, cls: Any, field: RecordField) -> bytes:
         """Return a field's encoded default from the log, or b"" if none is recorded."""
-        return self.schema.defaults.fields.get(self.tags.get(cls, ""), {}).get(
-            field.stored_name, b""
-        )
+        tag, name = self.tags.get(cls, ""), field.stored_name
+        encoded = self.schema.defaults.fields.get(tag, {}).get(name, b"")
+        # A release that was rolled back may have given the field another type.
+        is_pending = encoded and not self.is_in_force(cls, field)
+        return b"" if is_pending and self._check.find_in_default(tag, name, encoded) else encoded
 
     def lost_names(self, cls: Any) -> list[str]:
         """Return the stored names of the fields that earlier schemas have removed from a class."""

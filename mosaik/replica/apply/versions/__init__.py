@@ -16,6 +16,7 @@ migrated by the leader alone; see `mosaik.machines.machine.replication.leader.mi
 * `rollout` tells whether the members declare the same schema, so that its additions can be recorded.
 * `fitness` tells how well this node's code suits the schema in force, and so whether it can lead.
 * `deferral` decides which commands wait for a new schema or another leader.
+* `defaults` records the defaults on which a command relies, if the leader's code lacks them.
 * `code` compares the log's specs with this node's code.
 * `failure` tells the members why a spec did not come into force.
 """

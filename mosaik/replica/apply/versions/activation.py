@@ -99,7 +99,7 @@ class VersionGate:
         #: The name of the credential whose query is running, or None.
         self.caller: str | None = None
         #: It also gets whether the caller is remote, and raises `QueryDeferred` if the query should wait.
-        self.on_query_failed: Callable[[object, Exception, bool], None] = lambda *_: None
+        self.on_query_failed: Callable[[object, Exception, bool], None] = lambda _, __, ___: None
 
     @property
     def is_open(self) -> bool:
@@ -197,6 +197,7 @@ class Activation:
             declaration=self._code.declaration,
         )
         self._proposal: _Proposal | None = None
+        self._confirmed: _Proposal | None = None
         self._proposed_at = 0.0
         self._was_refused = False
         #: What the due spec waits for at this leader, and whether it is due because of a request.
@@ -313,6 +314,8 @@ class Activation:
         seen, self._seen_spec = self._seen_spec, applier.machine_spec
         if view is None:
             return
+        if seen is not self._seen_spec and self._proposal is self._confirmed:
+            self._proposal = None  # `_pending` would miss the end of one that repeats the spec.
         if seen is not self._seen_spec or first <= view.catch_up_index <= applier.applied:
             self.require_compatible(view)
             self.poll()
@@ -452,7 +455,7 @@ class Activation:
                 self.obstacle is None or self.obstacle.needs_operator
             )
             has_failed = self._failure is not None and self._failure[1].spec == spec
-            if spec != previous and not has_failed:
+            if (spec != previous or self._code.awaits_defaults()) and not has_failed:
                 self._propose(_Proposal(view.cluster_id, view.term, previous, spec, is_requested))
         self._hold_until_recorded()
         announce(self.failure, self._bonds)
@@ -537,6 +540,7 @@ class Activation:
         assert view is not None
         assert proposal is not None
         if self._next_spec(view, is_requested=proposal.is_requested) == proposal.spec:
+            self._confirmed = proposal
             return True
         self._proposal = None
         if (version := proposal.spec.version) > self._applier.version and not self.obstacle:

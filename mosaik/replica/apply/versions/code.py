@@ -24,6 +24,7 @@ from mosaik.primitives.machine_spec import (
 )
 from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.log.open import OpenedLog
+from mosaik.schema.calls.reliance import ReliedDefaults
 from mosaik.schema.change import SchemaChange, addition, needs_mark
 from mosaik.schema.spec import require_well_formed
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
@@ -85,6 +86,17 @@ class MachineCode:
     def amended(self, spec: MachineSpec) -> MachineSpec:
         """Return the spec in force with the defaults that it lacks. Every member can apply that."""
         return spec
+
+    def find_unrecorded(self, relied: ReliedDefaults) -> bool | None:
+        """Return whether the applied state lacks some of these defaults, or None if it contradicts them."""
+        return False
+
+    def request_defaults(self, relied: ReliedDefaults) -> None:
+        """Have `amended` add a sender's defaults, unless those of an earlier request are still waiting."""
+
+    def awaits_defaults(self) -> bool:
+        """Return True if requested defaults need a spec. That may equal the one in force."""
+        return False
 
     def has_changes(self, spec: MachineSpec) -> bool:
         """Return True if this code has changes to record, although its version is in force."""

@@ -12,6 +12,7 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import encode_part
+from mosaik.machines.machine.replication.relied_defaults import find_unrecorded, flags_of
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.position import Cursor
@@ -37,6 +38,10 @@ class Migration:
         self._draft = runner.fork()
         self._draft.follows_commands = applier.metadata(b"").first_command > 0
         self._draft.row_check = row_check
+        if (relied := runner.relied) is not None:
+            flags = flags_of(relied.defaults)
+            if find_unrecorded(relied, machine_spec_codec.decode(spec), flags) is False:
+                self._draft.usage_flags = flags
         cursor = Cursor(position.term, position.index)
         self._context = applier.context_at(position.time_ms)._replace(cursor=cursor, checksum=0)
         self._spec = spec

@@ -99,6 +99,7 @@ class MachineLeader:
         self._worker.follow_leadership()
         if self._port.view is None or not self._port.view.is_leader:
             self._readiness.cancel()
+            self._runner.relied = None
 
     @property
     def task_runner(self) -> TaskWorker | None:

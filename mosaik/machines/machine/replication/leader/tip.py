@@ -208,7 +208,8 @@ class Tip(Executor):
         if identity in self._slow:
             self._budget.exhaust()
         room = _ROOM - len(payload)
-        evaluated = self._runner.run(self._draft, command, context, self._budget, room)
+        keyed = payload if self._key else b""
+        evaluated = self._runner.run(self._draft, command, context, self._budget, room, keyed)
         self._finish_run(identity, started)
         if evaluated.error is None:
             if is_long:

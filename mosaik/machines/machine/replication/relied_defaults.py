@@ -1,0 +1,99 @@
+"""Find the pending defaults on which a sender relies, and compare such defaults with the log.
+
+See `mosaik.replica.apply.versions.defaults` for the protocol, and `pending_defaults` for the usage flags.
+"""
+
+from collections.abc import Container, Iterator
+from functools import lru_cache
+
+from msgspec.structs import replace
+
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_FLAG, field_flag
+from mosaik.machines.machine.replication import spec_builder
+from mosaik.machines.machine.returned.defaults import pending_result_defaults
+from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.schema.calls.reliance import Reliance, ReliedDefaults, relied_codec
+from mosaik.schema.calls.retired import recorded_calls
+from mosaik.schema.calls.tree import Pairs
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.model import ANY, tag_of
+from mosaik.schema.spec import contents_of, structure_of, with_defaults
+
+
+@lru_cache(maxsize=16)  # A member asks for each batch, and a client for each connection.
+def reliance(
+    definition: Definition, receiver: MachineSpec, spec: MachineSpec, flags: frozenset[str] | None
+) -> Reliance:
+    """Return what this code's commands rely on under ``spec``, if they are sent to the code ``receiver``.
+
+    A client does not know the usage ``flags``, and so adopts every default that the spec has.
+    """
+    if not spec.is_of_machine or not (commands := _relying_commands(definition, receiver)):
+        return Reliance()
+    if flags is None:
+        flags = flags_of(contents_of(spec).defaults)
+    # All of them, because the new body of a command may store an argument in any new field.
+    spec = spec_builder.amended(definition, spec, flags)
+    contents = contents_of(spec)
+    fields = pending_result_defaults(definition, spec)
+    for tag, values in contents.defaults.fields.items():
+        known = contents.calls.classes.get(tag)
+        in_force = {*known.fields, *known.private} if known else set[str]()
+        if pending := {name: it for name, it in values.items() if name not in in_force}:
+            fields[tag] = fields.get(tag, {}) | pending
+    parts = recorded_calls(spec).parts
+    arguments = {path: it for path, it in contents.defaults.arguments.items() if path not in parts}
+    if not (fields or arguments):
+        return Reliance()
+    relied = ReliedDefaults(structure_of(spec), EncodedDefaults({}, fields, arguments))
+    return Reliance(commands, relied_codec.encode(relied), arguments)
+
+
+def _relying_commands(definition: Definition, receiver: MachineSpec) -> frozenset[str]:
+    theirs, own = recorded_calls(receiver), definition.description
+    pairs = Pairs(theirs, definition.commands_under(receiver).tree(definition.version))
+    names = {part.call for part in pairs.new_fields()}
+    known = definition.row_schema(receiver).in_force.classes
+    extended = {
+        tag
+        for tag, cls in own.classes.items()
+        if tag in known and cls.fields.keys() - known[tag].fields.keys()
+    }
+    for name in theirs.calls.keys() & own.calls.keys() if extended else ():
+        found = own.reachable([own.calls[name].result])
+        if ANY in found or not extended.isdisjoint(map(tag_of, found)):
+            names.add(name)
+    return frozenset(names)
+
+
+def _by_flag(defaults: EncodedDefaults) -> Iterator[tuple[tuple[str, ...], bytes]]:
+    """Yield each default of a field or an argument, under its usage flag and its name."""
+    for tag, values in defaults.fields.items():
+        yield from (((field_flag(name), tag, name), it) for name, it in values.items())
+    yield from (((ARGUMENTS_FLAG, path), it) for path, it in defaults.arguments.items())
+
+
+def flags_of(defaults: EncodedDefaults) -> frozenset[str]:
+    """Return the usage flags that keep these defaults of fields and arguments."""
+    return frozenset(key[0] for key, _ in _by_flag(defaults))
+
+
+def find_unrecorded(
+    relied: ReliedDefaults, spec: MachineSpec, flags: Container[str]
+) -> bool | None:
+    """Return whether some of the defaults have yet to be recorded for good, or None if they cannot be."""
+    kept = {key: it for key, it in _by_flag(contents_of(spec).defaults) if key[0] in flags}
+    wanted = dict(_by_flag(relied.defaults))
+    is_other = any(kept.get(key, value) != value for key, value in wanted.items())
+    if is_other or relied.structure != structure_of(spec):
+        return None
+    return not wanted.keys() <= kept.keys()
+
+
+def with_relied(spec: MachineSpec, relied: EncodedDefaults) -> MachineSpec:
+    """Return a spec that has these defaults, in place of any others for the same parts."""
+    old = contents_of(spec).defaults
+    fields = {tag: old.fields.get(tag, {}) | values for tag, values in relied.fields.items()}
+    arguments = old.arguments | relied.arguments
+    return with_defaults(spec, replace(old, fields=old.fields | fields, arguments=arguments))

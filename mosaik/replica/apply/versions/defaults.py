@@ -1,0 +1,57 @@
+"""The recording of a default before a command relies on it, although the leader's code lacks that default.
+
+Theory of operation
+-------------------
+A sender with newer code leaves a new argument or field out of a command if it has its default, and fills it
+into the result again. The caller may have passed that value. So the log must hold the default first, or the
+next release could give the same rows, results and idempotency keys another value.
+
+The sender states its `ReliedDefaults`. Its command passes only when the member's applied state has them
+*for good*: in the spec, and with their usage flags set. No later leader drops or changes such a default, so
+that state need not be recent. Until then, the member asks the leader to record them, and the command is
+held and tried again. The leader does so with an ordinary spec, whose migration sets the flags. Every release
+can apply that, and no member is refused because of it.
+
+If another value was recorded first, the sender learns it from the spec, and leaves out only that one.
+
+A leader of 0.13 cannot be asked, so commands pass at once. So do those of a client with a credential, which
+must not choose the value of a future field in all rows. It moves to a member that has its code instead.
+"""
+
+from mosaik.replica.apply.applier import Applier
+from mosaik.replica.bonds.wire import RecordDefaults
+from mosaik.replica.port import CorePort
+from mosaik.schema.calls.reliance import relied_codec
+
+
+class DefaultsGate:
+    """Holds commands back until the defaults on which they rely are recorded."""
+
+    def __init__(self, port: CorePort, applier: Applier) -> None:
+        self._port = port
+        self._applier = applier
+
+    def admits(self, encoded: bytes, *, may_record: bool = True) -> bool:
+        """Return True if a command with these `ReliedDefaults` may be sent. Otherwise try again later."""
+        applier, view = self._applier, self._port.view
+        if view is None or not applier.is_readable:
+            return False
+        is_unrecorded = applier.code.find_unrecorded(relied_codec.decode(encoded))
+        if is_unrecorded is None:
+            return False
+        if not (is_unrecorded and may_record):
+            return True
+        if view.is_leader:
+            self.on_request(encoded)
+        elif view.leader and (bond := self._port.bonds.get(view.leader.peer)) is not None:
+            if not bond.machine.records_defaults:
+                return True
+            bond.send(RecordDefaults(encoded))
+        return False
+
+    def on_request(self, encoded: bytes) -> None:
+        """At the leader, have the next spec record these `ReliedDefaults`."""
+        view = self._port.view
+        if view is not None and view.is_leader and self._applier.is_readable:
+            self._applier.code.request_defaults(relied_codec.decode(encoded))
+            self._port.wake()

@@ -1,0 +1,311 @@
+"""A sender whose code differs from its receiver's: recorded defaults, and clients that move."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from mosaik import Client
+from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.router import Router
+from mosaik.errors import MosaikError
+from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.evaluation.preparation import Preparation
+from mosaik.machines.machine.replication import relied_defaults
+from mosaik.machines.machine.returned.classes import Gaps
+from mosaik.machines.machine.returned.defaults import pending_result_defaults
+from mosaik.replica.apply.versions.activation import Activation
+from mosaik.replica.apply.versions.defaults import DefaultsGate
+from mosaik.replica.bonds.schemas import SchemaCheck
+from mosaik.replica.requests.forwarding import LeaderAdapter
+from mosaik.schema.calls.reliance import Reliance
+from mosaik.services.server.connection import ClientConnection
+from tests.groups.fakes import KEY
+from tests.groups.upgrades.releases import field, release
+from tests.planting import Change, Patches, edits, returns
+from tests.support.members import Member, Members
+
+COMMANDS = """\
+    @command
+    def place(self, order: Order) -> None:
+        self.orders["a"] = order
+
+    @command
+    def buy(self) -> Order:
+        self.orders["a"] = Order(1)
+        return self.orders["a"]
+
+    @command
+    def pay(self) -> Receipt:
+        return Receipt(1)
+
+    @command
+    def add(self, n: int | None) -> int:
+        self.limit += 1
+        return self.limit
+
+    @query
+"""
+BASE = (
+    ("    @query\n", COMMANDS),
+    ("class Shop", "@dataclass\nclass Receipt:\n    total: int\n\nclass Shop"),
+)
+OLD = release(*BASE)
+EUR, USD = (release(*BASE, field(f"currency: str = {it!r}")) for it in ("EUR", "USD"))
+COUNTING = release(
+    *BASE,
+    ("    @query\n", "    @query\n    def count(self) -> int: return self.limit\n    @query\n"),
+)
+CURRENCY = "self.orders['a'].currency"
+
+
+def order(shop: Any, *currency: str) -> Any:
+    return shop.place(sys.modules[shop.__module__].Order(7, *currency))
+
+
+async def deploy(shop: Any, *members: Member) -> None:
+    for member in members:
+        await member.stop()
+        member.machine = shop
+        await member.start()
+    await asyncio.sleep(0.5)  # virtual time, in which the last connects and catches up
+
+
+def client_of(members: Members, member: Member, shop: Any, key: Any = KEY) -> Client[Any, Any, Any]:
+    world, bootstrap = members.world, member.node.transport.addresses
+    return Client(
+        world.network, machine=shop(), transport=world.hub.bind, bootstrap=bootstrap, key=key
+    )
+
+
+async def outcome(call: Awaitable[Any]) -> Any:
+    """Return the result of a call, or the name of its error."""
+    try:
+        done = await call
+    except MosaikError as error:
+        return type(error).__name__
+    return getattr(done, "result", done)
+
+
+async def currency_after_correction(members: Members) -> Any:
+    await deploy(USD, *members)
+    await members[0].group.upgrade()
+    return await members[0].group.query(USD.read(CURRENCY))
+
+
+async def test_passed_default_outlives_a_rollback_snapshots_and_its_correction(
+    members: Members,
+) -> None:
+    leader, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    placed = canary.group.execute(order(EUR, "EUR"), idempotency_key="k", timeout=1)
+    assert await outcome(placed) is None
+    assert leader.group.is_leader
+    for member in members:
+        await member.group.snapshot()
+    await deploy(OLD, *members)
+    assert await currency_after_correction(members) == "'EUR'"
+    assert await outcome(leader.group.execute(order(USD, "EUR"), idempotency_key="k")) is None
+
+
+async def test_default_in_an_acknowledged_result_outlives_its_correction(members: Members) -> None:
+    _, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    assert (await canary.group.execute(EUR.buy())).result.currency == "EUR"
+    assert await currency_after_correction(members) == "'EUR'"
+
+
+def with_tax(declaration: str) -> Any:
+    return release(*BASE, ("total: int\n", f"total: int\n    tax: {declaration}\n"))
+
+
+async def test_repeated_result_of_a_class_that_is_not_stored_keeps_its_default(
+    members: Members,
+) -> None:
+    _, canary, _ = await members.form(3, machine=OLD)
+    for shop in with_tax("int = 7"), with_tax("int = 19"):
+        await deploy(shop, canary)
+        assert (await canary.group.execute(shop.pay(), idempotency_key="k")).result.tax == 7
+    await deploy(other := with_tax("str = 'none'"), canary)
+    assert (await canary.group.execute(other.pay())).result.tax == "none"
+
+
+async def test_default_that_no_call_has_relied_on_can_be_corrected(members: Members) -> None:
+    _, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    await canary.group.execute(EUR.run("self.orders['a'] = Order(1)"))
+    assert await currency_after_correction(members) == "'USD'"
+
+
+async def test_corrected_default_is_not_stored_as_the_recorded_one(members: Members) -> None:
+    _, first, second = await members.form(3, machine=OLD)
+    await deploy(EUR, first)
+    await deploy(USD, second)
+    calls = first.group.execute(order(EUR, "EUR")), second.group.execute(order(USD, "USD"))
+    assert await asyncio.gather(*map(outcome, calls)) == [None, "AdditionNotInForce"]
+    assert await outcome(second.group.execute(order(USD, "EUR"))) is None
+    assert await second.group.query(USD.read(CURRENCY)) == "'EUR'"
+
+
+async def test_default_of_a_client_is_recorded_although_no_member_has_it(members: Members) -> None:
+    _, follower, _ = await members.form(3, machine=OLD)
+    async with client_of(members, follower, EUR) as client:
+        calls = client.execute(order(EUR, "EUR")), client.execute(EUR.add(1))
+        assert await asyncio.gather(*map(outcome, calls)) == [None, 11]
+    assert await currency_after_correction(members) == "'EUR'"
+
+
+async def test_default_is_kept_if_the_leader_has_it_and_the_member_between_does_not(
+    members: Members,
+) -> None:
+    first, canary, old = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    await first.group.transfer_leadership(canary.node.peer)
+    await asyncio.sleep(0.5)
+    async with client_of(members, old, EUR) as client:
+        assert await outcome(client.execute(order(EUR, "EUR"))) is None
+    await deploy(EUR, first, old)
+    await asyncio.sleep(1)
+    assert not (await canary.group.inspect()).pending_changes
+
+
+async def test_key_keeps_its_fingerprint_if_the_canary_leads(members: Members) -> None:
+    first, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    await first.group.transfer_leadership(canary.node.peer)
+    await canary.group.execute(order(EUR, "EUR"), idempotency_key="k")
+    assert await currency_after_correction(members) == "'EUR'"
+    assert await outcome(first.group.execute(order(USD, "EUR"), idempotency_key="k")) is None
+
+
+async def test_client_with_a_credential_cannot_choose_a_default(members: Members) -> None:
+    leader, _, _ = await members.form(3, machine=OLD)
+    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+        assert await outcome(client.execute(order(EUR, "EUR"))) is None
+    assert await currency_after_correction(members) == "'USD'"
+
+
+async def test_client_with_a_credential_moves_to_a_member_that_has_the_default(
+    members: Members,
+) -> None:
+    leader, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+        assert await outcome(client.execute(order(EUR, "EUR"))) is None
+    assert await currency_after_correction(members) == "'EUR'"
+
+
+async def test_leader_of_the_previous_release_is_not_asked(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(SchemaCheck.info, "records_defaults=True", "records_defaults=False").plant(monkeypatch)
+    _, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    assert await outcome(canary.group.execute(order(EUR, "EUR"))) is None
+    assert await currency_after_correction(members) == "'USD'"
+
+
+async def test_new_query_is_served_and_current_while_a_member_has_it(members: Members) -> None:
+    leader, canary, other = await members.form(3, machine=OLD)
+    await deploy(COUNTING, canary)
+    async with client_of(members, leader, COUNTING) as client:
+        moves = set[object]()
+        for expected in range(11, 26):
+            await other.group.execute(OLD.add(1))
+            assert await outcome(client.query(COUNTING.count())) == expected
+            moves.add(client._dispatcher().connection)
+            await asyncio.sleep(1)
+        assert len(moves) == 1
+        await canary.stop()
+        assert await outcome(client.query(COUNTING.count())) == "VersionNotInForce"
+        await deploy(COUNTING, canary)
+        assert await outcome(client.query(COUNTING.count())) == 25
+
+
+async def test_old_client_moves_for_a_narrowed_argument_and_keeps_its_order(
+    members: Members,
+) -> None:
+    first, canary, _ = await members.form(3, machine=OLD)
+    await deploy(release(*BASE, ("n: int | None", "n: int")), canary)
+    await first.group.transfer_leadership(canary.node.peer)
+    async with client_of(members, canary, OLD) as client:
+        calls = [client.execute(OLD.add(n)) for n in (1, None, 1)]
+        calls.append(client.execute(OLD.add(1), idempotency_key="k"))
+        assert await asyncio.gather(*map(outcome, calls)) == [11, 12, 13, 14]
+
+
+def record_without_flags(patch: pytest.MonkeyPatch) -> None:
+    edits(Preparation.run, "self._draft.usage_flags", "()").plant(patch)
+    edits(relied_defaults.find_unrecorded, " if key[0] in flags", "").plant(patch)
+
+
+PASSED = test_passed_default_outlives_a_rollback_snapshots_and_its_correction
+CORRECTED = test_corrected_default_is_not_stored_as_the_recorded_one
+NOT_STORED = test_repeated_result_of_a_class_that_is_not_stored_keeps_its_default
+NEW_QUERY = test_new_query_is_served_and_current_while_a_member_has_it
+NARROWED = test_old_client_moves_for_a_narrowed_argument_and_keeps_its_order
+BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
+    "member does not wait": (PASSED, returns(DefaultsGate.admits, True)),
+    "no usage flags": (PASSED, Patches(record_without_flags)),
+    "results rely on nothing": (
+        test_default_in_an_acknowledged_result_outlives_its_correction,
+        edits(relied_defaults._relying_commands, "names.add(name)", "pass"),
+    ),
+    "only stored classes": (
+        NOT_STORED,
+        edits(pending_result_defaults, "if tag in tags", "if False"),
+    ),
+    "default of another type": (
+        NOT_STORED,
+        edits(Gaps.recorded_default, "if is_pending and", "if False and"),
+    ),
+    "every command relies": (
+        test_default_that_no_call_has_relied_on_can_be_corrected,
+        returns(Reliance.concerns, True),
+    ),
+    "own default is left out": (
+        CORRECTED,
+        edits(LeaderAdapter.adapt, ", added=reliance.arguments", ""),
+    ),
+    "client does not wait": (
+        test_default_of_a_client_is_recorded_although_no_member_has_it,
+        returns(ClientConnection._admits, True),
+    ),
+    "repeated spec never ends": (
+        test_default_is_kept_if_the_leader_has_it_and_the_member_between_does_not,
+        edits(Activation.on_applied, "self._proposal is self._confirmed", "False"),
+    ),
+    "key keeps no default": (
+        test_key_keeps_its_fingerprint_if_the_canary_leads,
+        returns(CommandsInForce.omits, False),
+    ),
+    "credential chooses": (
+        test_client_with_a_credential_cannot_choose_a_default,
+        edits(ClientConnection._admits, "self._caller is None and ", ""),
+    ),
+    "credential stays": (
+        test_client_with_a_credential_moves_to_a_member_that_has_the_default,
+        edits(Dispatcher.suits, "self.has_credential", "False"),
+    ),
+    "client does not move": (NEW_QUERY, returns(Dispatcher._must_park, False)),
+    "client returns to the leader": (NEW_QUERY, edits(Router._improve, "not needed or", "True or")),
+    "parked command is overtaken": (NARROWED, returns(Dispatcher._has_parked_command, False)),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+async def test_scenario_detects_its_planted_bug(
+    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scenario, bug = BUGS[name]
+    bug.plant(monkeypatch)
+    monkeypatch.setattr(
+        relied_defaults, "reliance", relied_defaults.reliance.__wrapped__
+    )  # no cache
+    with pytest.raises(AssertionError):
+        await scenario(members)
