@@ -237,7 +237,8 @@ async def test_fetch_starts_at_a_lasting_base_if_it_keeps_losing_the_interim_one
     async def replace_first(store: Any, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
         if name == interim[-1].name:
             await bucket.delete(interim[-1:])
-            interim.append(await log.put_base(bucket, *[interim[-1].last + 1] * 2))
+            index = interim[-1].last + 1
+            interim.append(await log.put_base(bucket, index, index))
         async for block in get(store, name, offset):
             yield block
 

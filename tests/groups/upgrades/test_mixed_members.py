@@ -168,7 +168,9 @@ async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(nod
     await asyncio.sleep(5)
     assert (new.group.is_leader, term(new)) == (True, before)
     assert leadership._target(new.group._running) is not new.group._running.bonds.get(old.peer)
-    (outcome,) = await asyncio.gather(new.group.execute(NEW.add()), return_exceptions=True)
+    outcome: object = (await asyncio.gather(new.group.execute(NEW.add()), return_exceptions=True))[
+        0
+    ]
     assert getattr(outcome, "result", outcome) == 21
     await asyncio.sleep(5)
     assert (old.group.is_leader, term(old)) == (True, before + 1)
@@ -207,7 +209,9 @@ async def test_old_caller_of_a_narrowed_argument_moves_the_leadership(nodes: Nod
     new, old = await new_code_leads(nodes, wide, narrow)
     await old.group.execute(wide.add(1))
     assert new.group.is_leader
-    (outcome,) = await asyncio.gather(old.group.execute(wide.add(None)), return_exceptions=True)
+    outcome: object = (
+        await asyncio.gather(old.group.execute(wide.add(None)), return_exceptions=True)
+    )[0]
     assert getattr(outcome, "result", outcome) == 12
 
 

@@ -124,7 +124,7 @@ async def test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(
         await leader.group.query(NEW.count())
     assert leader.group.is_leader
     async with client_of(world, leader) as client:
-        assert await asyncio.gather(client.query(OLD.count()), return_exceptions=True) == [1]
+        assert [*await asyncio.gather(client.query(OLD.count()), return_exceptions=True)] == [1]
     assert await read(old, "self.limit") == "10"
 
 

@@ -123,10 +123,12 @@ async def take_snapshot(group: AnyGroup) -> int:
 
 @pytest.mark.usefixtures("eager")
 async def test_leader_replaces_its_interim_base_and_keeps_every_entry(members: Members) -> None:
+    async def replaced_by(index: int) -> None:
+        await until(lambda: [it.after for it in members.coverage().bases] == [0, index])
+
     (group,) = await members.start()
     for _ in range(3):
-        index = await take_snapshot(group)
-        await until(lambda at=index: [it.after for it in members.coverage().bases] == [0, at])
+        await replaced_by(await take_snapshot(group))
     await members.shipped(last := await add(group))
     assert await members.read() == [*range(1, last + 1)]
 
