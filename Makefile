@@ -31,7 +31,7 @@ help:
 	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
 	@echo "make test-hosts        run mosaik in uvicorn, gunicorn, uWSGI, Flask, Django, Celery, Jupyter and PyInstaller"
-	@echo "make test-deploy       run the image, Compose, testcontainers and the unit on real Docker and systemd, and cut the power"
+	@echo "make test-deploy       run the deployment files on real Docker, systemd and Kubernetes, and cut the power"
 	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
 	@echo "make test-windows      run the portable tests on Windows' Python under Wine"
 	@echo "make check             check format, lint, types and imports; changes nothing"

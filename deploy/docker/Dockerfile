@@ -1,8 +1,9 @@
 # Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.14.0.dev0 .
 FROM python:3.13-slim AS build
 
-# Add the extra of your storage backend, unless it is SQLite.
-ARG EXTRAS=cli,etcd,jwt,monitoring,sql,uvloop
+# Every backend, and whatever else the guides use on a node. For a smaller image, name fewer:
+#   --build-arg EXTRAS=cli,monitoring,s3,sql,uvloop
+ARG EXTRAS=all,pydantic
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY migrations migrations

@@ -1,4 +1,4 @@
-# Three nodes. Create the secret first:
+# Three nodes. deploy/orders adds a web application to them. Create the secret first:
 #   mosaik key generate group.key
 #   kubectl create secret generic mosaik --from-file=group.key
 # Only the nodes mount that secret. Each application gets a credential:
@@ -44,7 +44,7 @@ spec:
       labels: {app.kubernetes.io/name: mosaik}
     spec:
       # On SIGTERM a leader waits up to 8 s for its tasks, and transfers leadership. Under
-      # `mosaik node -- COMMAND`, the web server may take 30 s before that. No preStop hook is needed.
+      # `mosaik node -- COMMAND`, the web server may take 30 s before that.
       terminationGracePeriodSeconds: 60
       # Kubernetes would add variables such as MOSAIK_PORT for each service named mosaik-*. The node
       # ignores most of them, but takes a name with two underscores for a setting.
@@ -74,8 +74,8 @@ spec:
             matchLabels: {app.kubernetes.io/name: mosaik}
       containers:
         - name: node
+          # Set no `args`: they would replace the image's CMD, and with it your web server.
           image: mosaik:0.14.0.dev0  # Built from deploy/docker/Dockerfile, which sets the paths and ports.
-          args: [node]
           env:
             - {name: MOSAIK_NETWORK__NAME, value: mosaik}
             # The service's name resolves to all pods. A pod is identified by the key on its volume,

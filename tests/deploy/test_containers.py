@@ -82,7 +82,7 @@ class StatefulSet:
         assert self.service["spec"]["selector"] == labels
         assert objects["PodDisruptionBudget"]["spec"]["selector"]["matchLabels"] == labels
         self.mounts = {each["name"]: each["mountPath"] for each in self.container["volumeMounts"]}
-        self.command = [*image.entrypoint, *self.container["args"]]
+        self.command = [*image.entrypoint, *image.command]
         self.environment = image.environment | {
             each["name"]: each["value"] for each in self.container["env"]
         }

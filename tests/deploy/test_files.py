@@ -9,15 +9,18 @@ import tomllib
 from pathlib import Path
 
 import pytest
+import yaml
 
 from mosaik import __version__
 from tests.deploy.hosts import DEPLOY, require_program
+from tests.deploy.real.namespace import CONTEXT, own_namespace
 from tests.docs.pages import ROOT
 
 VALIDATORS = {
     "actionlint": ["../.github/workflows/ci.yml"],
-    "hadolint": ["docker/Dockerfile"],
+    "hadolint": ["docker/Dockerfile", "orders/Dockerfile"],
     "docker-compose": ["-f", "docker/compose.yaml", "config", "--quiet"],
+    "kubectl": ["kustomize", "orders"],  # It contacts no cluster.
     "kubernetes-validate": ["--strict", "--quiet", "kubernetes/mosaik.yaml"],
     # The exposure is on a scale from 0 to 100. A unit without hardening has about 90.
     "systemd-analyze": ["security", "--offline=true", "--threshold=20", "systemd/mosaik.service"],
@@ -55,3 +58,18 @@ def test_image_is_built_from_existing_files_and_extras() -> None:
     (extras,) = re.findall(r"^ARG EXTRAS=(.+)$", text, re.MULTILINE)
     assert set(extras.split(",")) <= project["optional-dependencies"].keys()
     assert f"image: mosaik:{__version__} " in (DEPLOY / "kubernetes" / "mosaik.yaml").read_text()
+    assert f"FROM mosaik:{__version__}\n" in (DEPLOY / "orders" / "Dockerfile").read_text()
+
+
+def test_manifest_leaves_the_command_to_the_image() -> None:
+    *_, members = yaml.safe_load_all((DEPLOY / "kubernetes" / "mosaik.yaml").read_text())
+    (container,) = members["spec"]["template"]["spec"]["containers"]
+    assert not container.keys() & {"command", "args"}
+
+
+def test_cluster_tests_skip_unless_a_context_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv(CONTEXT, raising=False)
+    with pytest.raises(pytest.skip.Exception, match=CONTEXT), own_namespace(tmp_path):
+        pass

@@ -20,6 +20,7 @@ __all__ = [
     "files",
     "is_file_block",
     "python_blocks",
+    "section_commands",
 ]
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -53,7 +54,17 @@ def files(page: Path) -> dict[str, str]:
 
 def commands(page: Path) -> list[list[str]]:
     """Return the commands of each console block, without their output."""
-    blocks: list[str] = _CONSOLE.findall(page.read_text().replace(_CLONE, str(ROOT)))
+    return _commands(page.read_text())
+
+
+def section_commands(page: Path, heading: str) -> list[list[str]]:
+    """Return the commands of each console block between a heading and the next, of any level."""
+    _, rest = page.read_text().split(f"## {heading}\n")
+    return _commands(rest.partition("\n##")[0])
+
+
+def _commands(text: str) -> list[list[str]]:
+    blocks: list[str] = _CONSOLE.findall(text.replace(_CLONE, str(ROOT)))
     return [[line[2:] for line in block.splitlines() if line.startswith("$ ")] for block in blocks]
 
 
