@@ -308,6 +308,20 @@ def test_scaling_down_leaves_three_voters_and_fails_no_request(site: Site) -> No
     assert site.peers() == peers
 
 
+def test_lost_quorum_is_recovered_in_the_offline_pod(site: Site) -> None:
+    (*stop, _delete_claims), restore, release = runbook("Restore after the loss of all volumes")
+    _, plan, apply, _ = runbook("Lost quorum")
+    recover = [
+        line.replace("sudo -u mosaik", "kubectl exec mosaik-0 --")
+        for line in [*plan, *apply]
+        if "systemctl" not in line
+    ]
+    site.audit()
+    site.follow([*stop, "kubectl delete pvc data-mosaik-1 data-mosaik-2"])
+    site.follow([*restore[:2], *recover, *restore[3:], *release])
+    site.check()
+
+
 @pytest.fixture
 def power_off() -> str:
     return require_variable("MOSAIK_TEST_KUBERNETES_POWER_OFF", "a command that ends a machine")
