@@ -103,9 +103,7 @@ class Site:
         self.take_orders()
 
     def ask_customers(self, path: str) -> Any:
-        program = (
-            f"import urllib.request as r; print(r.urlopen('http://127.0.0.1:8000/{path}').read().decode())"
-        )
+        program = f"import urllib.request as r; print(r.urlopen('http://127.0.0.1:8000/{path}').read().decode())"
         line = 'kubectl exec surroundings -c customers -- python -c "$PROGRAM"'
         return json.loads(self.shell.run(line, PROGRAM=program))
 
@@ -295,15 +293,15 @@ def test_rollout_while_a_pod_is_down_is_refused_or_can_be_taken_back(site: Site)
 
 def test_scaling_down_leaves_three_voters_and_fails_no_request(site: Site) -> None:
     roll_out, _ = runbook("Roll out a change")
-    scale, remove = runbook("Scale down")
+    (scale_down,) = runbook("Scale down")
     peers = site.peers()
-    site.replicas = 4
+    site.replicas = 5
     site.follow(roll_out)
-    site.shell.run("kubectl exec mosaik-1 -- mosaik status --wait 120 --voters 4")
-    (added,) = site.peers() - peers
-    site.replicas = 3
-    site.follow(scale, POD="mosaik-3")
-    site.follow(remove, POD="mosaik-3", OLD=added)
+    site.shell.run("kubectl exec mosaik-1 -- mosaik status --wait 120 --voters 5")
+    for replicas in (4, 3):
+        site.replicas = replicas
+        site.follow(scale_down, POD=f"mosaik-{replicas}")
+        assert len(site.peers()) == replicas
     site.check()
     assert site.peers() == peers
 
