@@ -29,14 +29,18 @@ async def start(members: Members) -> Group[Any, Any, Any]:
     return member.group
 
 
-async def write_until_snapshot(group: Group[Any, Any, Any], length: int) -> int:
-    """Return the bytes of log just before the next snapshot."""
+async def write_until_snapshot(
+    group: Group[Any, Any, Any], length: int, bytes_at: dict[int, int] | None = None
+) -> int:
+    """Return the bytes of log just before the next snapshot. ``bytes_at`` gets the sums by index."""
     manager, size = group._running.snapshots, 0
     while manager.bytes_since_snapshot >= size:
         size = manager.bytes_since_snapshot
         await group.execute_many([Notes.put(1, length)] * (10 if length < 1000 else 1))
         await turns(5)
         await manager.wait_idle()
+        if bytes_at is not None:
+            bytes_at[group.applied] = group._running.host.applier.applied_bytes
     return size
 
 
@@ -80,6 +84,23 @@ async def test_log_reaches_back_as_far_as_without_the_weight(members: Members) -
     view = group._running.view
     assert view is not None
     assert view.pruned_index > first, "a requested snapshot must prune as `keep` says"
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 450), (10_000, 1)])
+async def test_log_keeps_its_bytes_when_entries_change_their_size(
+    members: Members, before: int, after: int
+) -> None:
+    group = await start(members)
+    applier = group._running.host.applier
+    bytes_at = {0: 0}
+    retained: list[float] = []
+    for length in [before] * 9 + [after] * 7:
+        await write_until_snapshot(group, length, bytes_at)
+        view = group._running.view
+        assert view is not None
+        pruned = max(size for index, size in bytes_at.items() if index <= view.pruned_index)
+        retained.append((applier.applied_bytes - pruned) / STATE)
+    assert retained[9:] == pytest.approx([2] * 7, rel=0.15)
 
 
 @pytest.mark.slow

@@ -95,8 +95,8 @@ class Inventory:
         self.hold: Final = hold
         self._writers = 0
         self._deleting = asyncio.Lock()
-        #: The index of each snapshot in the unpruned log, and the bytes applied up to it.
-        self._marks: deque[tuple[int, int]] = deque()
+        #: The index of each snapshot in the unpruned log and of the one before, and the bytes applied up to it.
+        self.marks: deque[tuple[int, int]] = deque()
 
     @property
     def is_recorded_invalid(self) -> bool:
@@ -110,7 +110,7 @@ class Inventory:
     def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
         if recorded is None:  # The log is new or was erased.
             self.valid = []
-            self._marks.clear()
+            self.marks.clear()
             self.pruning_to = 0
         elif recorded != self.recorded:
             self._add_valid(recorded)
@@ -119,8 +119,8 @@ class Inventory:
         self._pending = [each for each in self._pending if self._may_be_recorded(each)]
         self.valid = [each for each in self.valid if index_of(each) >= pruned_index]
         self._ahead = [each for each in self._ahead if index_of(each) > index_of(recorded)]
-        while self._marks and self._marks[0][0] <= pruned_index:
-            self._marks.popleft()
+        while len(self.marks) > 1 and self.marks[1][0] <= pruned_index:
+            self.marks.popleft()
         self.has_garbage = True
         self.log_changed.set()
 
@@ -153,7 +153,7 @@ class Inventory:
 
     def mark(self, index: int, applied_bytes: int) -> None:
         """Note how many bytes had been applied up to ``index``. A hold expires at such an index."""
-        insort(self._marks, (index, applied_bytes))
+        insort(self.marks, (index, applied_bytes))
 
     def discard(self, snapshot: SnapshotRef) -> None:
         """Stop relying on a snapshot that is corrupt or missing."""
@@ -264,7 +264,7 @@ class Inventory:
 
     def _limited(self, target: int, held: int, oldest_bytes: float) -> int:
         """Lower ``target`` to ``held``, but keep nothing that was applied before ``oldest_bytes``."""
-        expired = [index for index, at in self._marks if at < oldest_bytes]
+        expired = [index for index, at in self.marks if at < oldest_bytes]
         return min(target, max([held, *expired]))
 
     @property

@@ -471,23 +471,38 @@ class SnapshotManager:
         entries = applier.applied - self._last_index
         return size + (weight - 1) * min(size, _WEIGHTED_BYTES * entries)
 
-    def _entries_to_retain(self) -> int:
+    def _entries_to_retain(self, inventory: Inventory) -> int:
         """Return how many entries must stay for slow followers, if the weight makes snapshots more frequent.
 
         That is the most that the log would hold without the weight.
         """
-        policy, entries = self.policy, self._applier.applied - self._last_index
+        policy, applier = self.policy, self._applier
         is_forced = bool(self._serving) or self._last_index < self._full_index
         if is_forced or not self.bytes_since_snapshot:
             return 0
 
-        def interval(size: int) -> float:
-            """Return the entries between two snapshots, if the recent ones count as ``size`` bytes."""
+        def interval(entries: int, size: int) -> float:
+            """Return the entries between two snapshots, if ``entries`` of them count as ``size`` bytes."""
             least = min(policy.entries, entries * policy.size / size)
             return max(least, entries * policy.log_ratio * self._last_size / size)
 
-        plain = interval(self.bytes_since_snapshot)
-        return int(policy.keep * plain) if interval(self._weighted_bytes()) < plain else 0
+        new = applier.applied - self._last_index
+        plain = interval(new, self.bytes_since_snapshot)
+        if interval(new, self._weighted_bytes()) >= plain:
+            return 0
+        # Go back from snapshot to snapshot, because the size of the entries may have changed.
+        end, end_bytes, missing = applier.applied, applier.applied_bytes, float(policy.keep)
+        for start, start_bytes in [
+            (self._last_index, self._last_bytes),
+            *reversed(inventory.marks),
+        ]:
+            if start < end and start_bytes < end_bytes:
+                plain = interval(end - start, end_bytes - start_bytes)
+                if end - start >= missing * plain:
+                    break
+                missing -= (end - start) / plain
+                end, end_bytes = start, start_bytes
+        return applier.applied - end + int(missing * plain)
 
     def _is_due(self) -> bool:
         policy, size = self.policy, self._weighted_bytes()
@@ -616,7 +631,7 @@ class SnapshotManager:
         async with inventory.writing():
             await applier.wait_until_whole()
             last, applied_bytes = applier.last_id, applier.applied_bytes
-            retained = self._entries_to_retain()
+            retained = self._entries_to_retain(inventory)
             metadata = applier.metadata(self._view().cluster_id)
             capture = contents.Capture(
                 self._machine, applier.sessions.export(), self.digests.hasher, self._port.isolation
