@@ -461,12 +461,22 @@ class SnapshotManager:
         is_committed = index_of(view.snapshot) <= applier.applied <= view.applicable_index
         return is_committed and bool(metadata.bootstrapped) and not metadata.abandon
 
+    @property
+    def _log_weight(self) -> int:
+        # With rows in a file, a restart begins at a checkpoint.
+        has_file = self.page_files is not None and self.page_files.has_rows
+        return 1 if has_file else self._host.kind.log_weight
+
+    @property
+    def plain_interval(self) -> float:
+        """The bytes of log that the state's size would put between snapshots, or 0 if the log has no weight."""
+        return self.policy.log_ratio * self._last_size if self._log_weight > 1 else 0
+
     def _weighted_bytes(self) -> int:
         """Return the bytes applied since the last snapshot, weighted by the cost of replaying them."""
-        applier, weight = self._applier, self._host.kind.log_weight
+        applier, weight = self._applier, self._log_weight
         size = applier.applied_bytes - self._last_bytes
-        # With rows in a file, a restart begins at a checkpoint.
-        if weight == 1 or (self.page_files is not None and self.page_files.has_rows):
+        if weight == 1:
             return size
         entries = applier.applied - self._last_index
         return size + (weight - 1) * min(size, _WEIGHTED_BYTES * entries)

@@ -23,7 +23,7 @@ from typing import Final
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.shipping.listing import Listing
-from mosaik.services.backup.shipping.schedule import LogFacts, Schedule
+from mosaik.services.backup.shipping.schedule import LogFacts, Schedule, is_period_over
 
 #: An interim base must spare a restore this many bytes of log, and this many times its own stored size.
 _MIN_SAVING: Final = 8 << 20
@@ -43,17 +43,18 @@ def find_interim(
     clean = listing.clean_base(log.purge_index)
     starts = {span.first for span in listing.own.ranges}
     found: set[BackupObject] = set()
-    daily_ms = 0.0
+    lasting: BackupObject | None = None
     for base in listing.own.bases:
         if base.after < log.purge_index:
             is_first_after_purge = base not in known
         else:  # The entries that this member has not applied may hold a purge.
             is_first_after_purge = clean is None or base <= clean or base.after > log.applied
-        is_needed = is_first_after_purge or base.start in starts or base.end_ms >= daily_ms
+        is_daily = lasting is None or is_period_over(lasting, base.end, schedule, log)
+        is_needed = is_first_after_purge or base.start in starts or is_daily
         if base.after == base.last and not is_needed:
             found.add(base)
         else:
-            daily_ms = base.end_ms + 1000 * schedule.base
+            lasting = base
     return found
 
 

@@ -9,9 +9,12 @@ from mosaik.config import BackupSection
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.shipping.listing import Listing
+from mosaik.storage.backup.point import Moment
 
 #: The bytes of log after which a base is due, unless the snapshot is larger. A restore replays that log.
 _LOG_PER_BASE: Final = 1 << 30
+#: How many periods a lasting base waits at most for `LogFacts.plain_interval`.
+_MAX_BASE_PERIODS: Final = 4
 
 
 class Schedule(NamedTuple):
@@ -48,6 +51,7 @@ class LogFacts(NamedTuple):
         snapshot: This member's newest snapshot.
         purge_index: The index of the latest purge, or 0.
         erase_index: That of the latest purge that includes the backups, or 0.
+        plain_interval: The bytes of log between two snapshots if the log had no weight, or 0 if it has none.
     """
 
     now_ms: int
@@ -56,6 +60,7 @@ class LogFacts(NamedTuple):
     snapshot: SnapshotRef | None = None
     purge_index: int = 0
     erase_index: int = 0
+    plain_interval: float = 0
 
 
 class Expiry(NamedTuple):
@@ -63,6 +68,16 @@ class Expiry(NamedTuple):
 
     base: BackupObject
     objects: list[BackupObject]
+
+
+def is_period_over(base: BackupObject, end: Moment, schedule: Schedule, log: LogFacts) -> bool:
+    """Return True if it is time at ``end`` for the lasting base that follows ``base``.
+
+    A log's weight makes snapshots more frequent. A lasting base for each would double the bucket.
+    """
+    has_grown = (end.index - base.after) * log.entry_size >= log.plain_interval
+    periods = 1 if has_grown else _MAX_BASE_PERIODS
+    return end.time_ms - base.end_ms >= 1000 * schedule.base * periods
 
 
 def is_base_due(
@@ -77,9 +92,10 @@ def is_base_due(
     if (index, log.applied) <= (newest.after, newest.last):
         return False
     base = max({*listing.own.bases} - interim)
+    limit = max(_LOG_PER_BASE, log.snapshot.size, log.plain_interval)
     return index > base.after and (
-        log.now_ms - base.end_ms >= 1000 * schedule.base
-        or (log.applied - base.after) * log.entry_size >= max(_LOG_PER_BASE, log.snapshot.size)
+        is_period_over(base, Moment(log.applied, log.now_ms), schedule, log)
+        or (log.applied - base.after) * log.entry_size >= limit
     )
 
 

@@ -95,6 +95,7 @@ class LogSource:
             snapshot=self.snapshots[-1] if self.snapshots else None,
             purge_index=applier.sessions.purge.index,
             erase_index=applier.sessions.purge.backups_index,
+            plain_interval=self._group.snapshots.plain_interval,
         )
 
     async def catch_up(self) -> int:

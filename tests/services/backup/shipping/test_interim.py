@@ -90,6 +90,16 @@ def test_interim_bases_postpone_no_lasting_one() -> None:
     assert not plan(DAILY, NEWER, hour=25, index=30, applied=30).ships_base, "it is there already"
 
 
+def test_early_snapshots_bring_no_lasting_base_before_the_fourth_day() -> None:
+    assert plan(DAILY, NEWER, RUN, hour=25, plain_interval=55 << 20).ships_base
+    assert not plan(DAILY, NEWER, RUN, hour=96, plain_interval=56 << 20).ships_base
+    assert plan(DAILY, NEWER, RUN, hour=97, plain_interval=56 << 20).ships_base
+    assert not plan(DAILY, NEWER, RUN, entry_size=20 << 20, plain_interval=2 << 30).ships_base
+    early = stored(20, 20, 25)
+    objects = DAILY, early, stored(30, 30, 26), RUN
+    assert plan(*objects, hour=26, plain_interval=56 << 20).superseded == [early]
+
+
 def test_empty_base_of_a_new_day_lasts() -> None:
     assert plan(DAILY, OLDER, NEWER, RUN).superseded == [OLDER]
     assert not plan(DAILY, stored(20, 20, 25), stored(30, 30, 26), RUN, hour=26).superseded

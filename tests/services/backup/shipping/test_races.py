@@ -105,6 +105,8 @@ class Race:
             for member in members:
                 if self.choose.random() < 0.8 and self.log.snapshot:  # Or else it lags.
                     member.log, member.snapshots = self.log, [self.log.snapshot]
+            # The members need not agree on which bases last.
+            members[1].log = members[1].log._replace(plain_interval=128 << 20)
             tasks = [self.ship(), self.ship(), self.restore(), *map(self.tidy, members)]
             for outcome in await asyncio.gather(*tasks, return_exceptions=True):
                 if outcome is not None:
