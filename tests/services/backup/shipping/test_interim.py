@@ -5,11 +5,13 @@ from typing import Any
 
 import pytest
 
+from mosaik import Machine, command
 from mosaik.config import BackupSection
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.backup.bucket.names import BackupObject, Chain
+from mosaik.services.backup.service import shipper_of
 from mosaik.services.backup.shipping import interim
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule
@@ -115,6 +117,24 @@ def test_interim_bases_neither_divide_nor_postpone_a_merge() -> None:
     runs = [stored(at, at + 10, 3.5, is_base=False) for at in range(10, 50, 10)]
     planned = plan(DAILY, OLDER, NEWER, *runs, hour=5)
     assert (planned.merges, planned.superseded) == ([runs], [OLDER])
+
+
+class Note(Machine, name="note"):
+    text: str = ""
+
+    @command
+    def write(self, length: int) -> None:
+        self.text = "a" * length
+
+
+async def test_plain_interval_of_a_machine_is_the_size_of_its_state(members: Members) -> None:
+    group = await members.join(machine=Note)
+    await group.execute(Note.write(100_000))
+    await group.snapshot()
+    shipper = shipper_of(group._running)
+    assert shipper is not None
+    assert shipper._source is not None
+    assert shipper._source.facts().plain_interval == pytest.approx(100_000, rel=0.1)
 
 
 @pytest.fixture
