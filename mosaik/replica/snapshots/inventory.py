@@ -95,7 +95,7 @@ class Inventory:
         self.hold: Final = hold
         self._writers = 0
         self._deleting = asyncio.Lock()
-        #: The index of each snapshot in the unpruned log and of the one before, and the bytes applied up to it.
+        #: The index of each snapshot from the last pruned one on, and the bytes applied up to it.
         self.marks: deque[tuple[int, int]] = deque()
 
     @property

@@ -469,7 +469,7 @@ class SnapshotManager:
 
     @property
     def plain_interval(self) -> float:
-        """The bytes of log that the state's size would put between snapshots, or 0 if the log has no weight."""
+        """The least bytes of log between two snapshots without the weight, or 0 if there is none."""
         return self.policy.log_ratio * self._last_size if self._log_weight > 1 else 0
 
     def _weighted_bytes(self) -> int:
