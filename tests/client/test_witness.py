@@ -164,9 +164,11 @@ async def test_worker_beside_the_leader_falls_back_until_the_leadership_moves(
         assert await worker.query(VALUE) == 1
         assert not first.witnessed
         await first.group.transfer_leadership(hosts.followers[0].network.peer)
+        # A leader accepts no evidence until it has committed an entry of its term.
+        await first.group.execute(ADD)
         await until(first.evidence)
         await hosts.settle()
-        assert await (await hosts.worker(first)).query(VALUE) == 1
+        assert await (await hosts.worker(first)).query(VALUE) == 2
         assert hosts.leader.witnessed == 1
 
 
