@@ -18,6 +18,7 @@ current member answer the commands that it has, which keeps them in order.
 
 During a rollout, the member may lack the code for a call. The router then looks for one that has it, and
 stays there until the leader has it too. It does so at once, but pauses after a search that has found none.
+A deferred query takes it back to the leader. If both kinds of calls go on, the two members take turns.
 
 Failed searches back off exponentially, with jitter. Otherwise a thousand clients would occupy the
 members with TLS handshakes during an election.
@@ -35,6 +36,7 @@ from functools import partial
 from typing import Final
 
 from mosaik._util.pacing import Backoff
+from mosaik.client.calls import CallBatch
 from mosaik.client.connection import Connection, Credentials, connect, patience_with
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.search import MemberSearch, addresses_of, describe_conflict, most_specific
@@ -47,7 +49,7 @@ from mosaik.errors import (
     WrongKey,
 )
 from mosaik.replica.identity.credential import Credential
-from mosaik.services.server.wire import ALL_ANSWERED, Replies
+from mosaik.services.server.wire import ALL_ANSWERED, Kind, Replies
 from mosaik.transport.contract import CloseReason, Transport
 
 log = logging.getLogger("mosaik.client")
@@ -62,6 +64,8 @@ _MAX_OVERLOAD_DELAY: Final = 4.0
 _MAX_DELAY: Final = 10.0
 #: The most seconds that a client stays with a healthy follower before it looks for the leader.
 _CARRY: Final = 4.0
+#: The same if the follower has deferred a query.
+_CARRY_DEFERRED: Final = 0.25
 #: Seconds for which refusals must last to be final; and if the key and machine were accepted before.
 _CONFIRM_REFUSAL: Final = 0.5
 _CONFIRM_REVERSAL: Final = 60.0
@@ -98,7 +102,7 @@ class Router:
         self._refused_at = math.inf
         #: The loop time before which no search for other code starts.
         self._other_code_from = -math.inf
-        dispatcher.on_parked = self._changed.set
+        dispatcher.on_other_code = self._changed.set
         dispatcher.has_credential = isinstance(credentials.key, Credential)
         self._task = asyncio.get_running_loop().create_task(self._run(), name="mosaik client")
 
@@ -130,7 +134,7 @@ class Router:
                 if not self._changed.is_set() and self._dispatcher.is_waiting():
                     await self._improve(current)
             else:
-                await self._wait(_CARRY)
+                await self._wait(_CARRY_DEFERRED if self._dispatcher.deferred else _CARRY)
                 await self._dispatcher.wait_for_call(self._changed)
                 if not self._changed.is_set():
                     await self._improve(current)
@@ -214,7 +218,10 @@ class Router:
 
         def has_code(other: Connection) -> bool:
             suited = [each for each in parked if dispatcher.suits(each, other)]
-            possible.update(each.id for each in suited)
+            # A member that is cut off or fenced may stay so. It holds up no call that can do without it.
+            is_bonded = any(each.peer == other.link.remote for each in current.status.members)
+            is_coming = is_bonded and not other.status.draining
+            possible.update(it.id for it in suited if is_coming or not _takes(current, it))
             if not suited or other.status.problem or other.status.draining:
                 return False
             dispatcher.needed = suited[0]
@@ -292,3 +299,7 @@ class Router:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds * random.uniform(0.5, 1.0)):  # noqa: S311 - jitter
                 await self._changed.wait()
+
+
+def _takes(connection: Connection, batch: CallBatch) -> bool:
+    return connection.differences.takes(batch.payloads[0], is_command=batch.kind is Kind.COMMAND)

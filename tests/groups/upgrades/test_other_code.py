@@ -25,7 +25,7 @@ from mosaik.replica.requests.forwarding import LeaderAdapter
 from mosaik.schema.calls.reliance import Reliance
 from mosaik.services.server.connection import ClientConnection
 from tests.groups.fakes import KEY
-from tests.groups.upgrades.releases import field, release
+from tests.groups.upgrades.releases import attribute, field, release
 from tests.planting import Change, Patches, edits, returns
 from tests.support.members import Member, Members
 
@@ -199,6 +199,18 @@ async def test_client_with_a_credential_moves_to_a_member_that_has_the_default(
     assert await currency_after_correction(members) == "'EUR'"
 
 
+async def test_client_with_a_credential_does_not_wait_for_a_member_that_is_cut_off(
+    members: Members,
+) -> None:
+    leader, canary, other = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+        await client.execute(order(EUR, "EUR"))
+        members.world.hub.partition([canary.node.peer], [leader.node.peer, other.node.peer])
+        await asyncio.sleep(5)
+        assert await outcome(client.execute(order(EUR, "EUR"), timeout=10)) is None
+
+
 async def test_leader_of_the_previous_release_is_not_asked(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -224,6 +236,27 @@ async def test_new_query_is_served_and_current_while_a_member_has_it(members: Me
         assert await outcome(client.query(COUNTING.count())) == "VersionNotInForce"
         await deploy(COUNTING, canary)
         assert await outcome(client.query(COUNTING.count())) == 25
+
+
+async def test_query_that_needs_the_previous_code_is_served_between_new_queries(
+    members: Members,
+) -> None:
+    size = "    @query\n    def size(self) -> int: return len(self.orders)\n    @query\n"
+    index = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
+    both = size.replace("orders", "by") + "    def count(self) -> int: return 1\n    @query\n"
+    leader, canary, _ = await members.form(3, machine=release(("    @query\n", size)))
+    await deploy(shop := release(index, ("    @query\n", both)), canary)
+    async with client_of(members, leader, shop) as client:
+
+        async def keep_counting() -> None:
+            while await client.query(shop.count()):
+                await asyncio.sleep(0.01)
+
+        counting = asyncio.create_task(keep_counting())
+        await asyncio.sleep(0.5)
+        sizes = [await outcome(client.query(shop.size(), timeout=1)) for _ in range(5)]
+        assert counting.cancel()
+        assert sizes == [0] * 5
 
 
 async def test_old_client_moves_for_a_narrowed_argument_and_keeps_its_order(

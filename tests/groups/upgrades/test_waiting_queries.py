@@ -174,7 +174,7 @@ BUGS: dict[str, Change] = {
     "no wait": edits(Deferrals.on_query_failed, "if is_deferred:", "if False:"),
     "early query waits": returns(RowsCode.is_established, True),
     "member does not repeat": edits(ReadQueue._end_pause, "if has_expired:", "if True:"),
-    "client does not repeat": edits(Dispatcher._defer, "self._enqueue, batch", "id, batch"),
+    "client does not repeat": edits(Dispatcher._defer, "self._repeat, batch", "id, batch"),
 }
 
 
