@@ -234,7 +234,7 @@ class ClientService:
     async def _wait_for_change(self) -> None:
         state, changed = self._running.state, asyncio.Event()
         watches = (state.leader, state.online, state.draining, state.machine_version)
-        others = (state.log_cluster, self._running.host.revocations)
+        others = (state.log_cluster, self._running.host.revocations, self._running.bonds)
         waiters = [each.changed() for each in (*watches, *others)]
         for waiter in waiters:
             waiter.add_done_callback(lambda _: changed.set())

@@ -199,6 +199,16 @@ async def test_client_with_a_credential_moves_to_a_member_that_has_the_default(
     assert await currency_after_correction(members) == "'EUR'"
 
 
+async def test_client_with_a_credential_notices_a_quick_deploy(members: Members) -> None:
+    leader, canary, _ = await members.form(3, machine=OLD)
+    await asyncio.sleep(1.1)  # The deploy then falls between two periodic checks of the status.
+    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+        await client.execute(order(EUR, "EUR"))
+        await deploy(EUR, canary)
+        await client.execute(order(EUR, "EUR"))
+    assert await currency_after_correction(members) == "'EUR'"
+
+
 async def test_client_with_a_credential_does_not_wait_for_a_member_that_is_cut_off(
     members: Members,
 ) -> None:
