@@ -12,6 +12,7 @@ import pytest
 from mosaik import Client
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
+from mosaik.client.schemas import Differences
 from mosaik.errors import MosaikError
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.evaluation.preparation import Preparation
@@ -22,8 +23,11 @@ from mosaik.replica.apply.versions.activation import Activation
 from mosaik.replica.apply.versions.defaults import DefaultsGate
 from mosaik.replica.bonds.schemas import SchemaCheck
 from mosaik.replica.requests.forwarding import LeaderAdapter
-from mosaik.schema.calls.reliance import Reliance
+from mosaik.schema.calls.reliance import Reliance, ReliedDefaults, relied_codec
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.spec import structure_of
 from mosaik.services.server.connection import ClientConnection
+from mosaik.state_machine.values.stream import pack
 from tests.groups.fakes import KEY
 from tests.groups.upgrades.releases import attribute, field, release
 from tests.planting import Change, Patches, edits, returns
@@ -134,6 +138,24 @@ async def test_repeated_result_of_a_class_that_is_not_stored_keeps_its_default(
     assert (await canary.group.execute(other.pay())).result.tax == "none"
 
 
+async def test_default_of_a_result_outlives_a_release_without_its_field(members: Members) -> None:
+    _, canary, _ = await members.form(3, machine=OLD)
+    await deploy(shop := with_tax("int = 7"), canary)
+    await canary.group.execute(shop.pay(), idempotency_key="k")
+    for shop in release(*BASE, attribute("other: int = 1")), with_tax("int = 19"):
+        await deploy(shop, *members)
+        await canary.group.upgrade()
+    assert (await canary.group.execute(shop.pay(), idempotency_key="k")).result.tax == 7
+
+
+async def test_default_of_a_result_that_is_too_large_to_record_stops_no_member(
+    members: Members,
+) -> None:
+    _, canary, _ = await members.form(3, machine=OLD)
+    await deploy(shop := with_tax("str = 'x' * 300_000"), canary)
+    assert await outcome(canary.group.execute(shop.add(1))) == 11
+
+
 async def test_default_that_no_call_has_relied_on_can_be_corrected(members: Members) -> None:
     _, canary, _ = await members.form(3, machine=OLD)
     await deploy(EUR, canary)
@@ -219,6 +241,30 @@ async def test_client_with_a_credential_does_not_wait_for_a_member_that_is_cut_o
         members.world.hub.partition([canary.node.peer], [leader.node.peer, other.node.peer])
         await asyncio.sleep(5)
         assert await outcome(client.execute(order(EUR, "EUR"), timeout=10)) is None
+
+
+INVALID = {
+    "field in force": EncodedDefaults(fields={"Order": {"cents": pack([5])}}),
+    "argument in force": EncodedDefaults(arguments={"add.n": b"\x05"}),
+    "malformed field": EncodedDefaults(fields={"Order": {"currency": b"\xc1"}}),
+    "no tokens": EncodedDefaults(fields={"Order": {"currency": b"\x05"}}),
+    "malformed argument": EncodedDefaults(arguments={"place.order.currency": b"\xc1"}),
+}
+
+
+@pytest.mark.parametrize("name", INVALID)
+async def test_invalid_default_from_a_client_is_not_recorded(members: Members, name: str) -> None:
+    (leader,) = await members.form(1, machine=OLD)
+    applier = leader.group._running.host.applier
+    spec = applier.machine_spec
+    relied = relied_codec.encode(ReliedDefaults(structure_of(spec), INVALID[name]))
+    async with client_of(members, leader, OLD) as client:
+        await client.connect()
+        connection = client._dispatcher().connection
+        assert connection is not None
+        connection.differences = Differences(reliance=Reliance(frozenset({"add"}), relied))
+        assert await outcome(client.execute(OLD.add(1), timeout=0.3)) == "Offline"
+    assert applier.machine_spec == spec
 
 
 async def test_leader_of_the_previous_release_is_not_asked(

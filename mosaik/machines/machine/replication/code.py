@@ -26,6 +26,7 @@ from mosaik.machines.machine.replication.default_edits import default_flaw, edit
 from mosaik.machines.machine.replication.relied_defaults import (
     find_unrecorded,
     flags_of,
+    is_recordable,
     with_relied,
 )
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
@@ -117,7 +118,7 @@ class RowsCode(MachineCode):
         return find_unrecorded(relied, self._runner.spec, usage_flags_in(self._runner.rows))
 
     def request_defaults(self, relied: ReliedDefaults) -> None:
-        if not self.awaits_defaults():
+        if not self.awaits_defaults() and is_recordable(relied.defaults, self._runner.spec):
             self._runner.relied = relied
 
     def awaits_defaults(self) -> bool:

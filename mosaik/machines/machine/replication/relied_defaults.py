@@ -6,8 +6,10 @@ See `mosaik.replica.apply.versions.defaults` for the protocol, and `pending_defa
 from collections.abc import Container, Iterator
 from functools import lru_cache
 
+from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
+from mosaik.machines.machine.checks.stored import parse
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_FLAG, field_flag
 from mosaik.machines.machine.replication import spec_builder
@@ -19,6 +21,8 @@ from mosaik.schema.calls.tree import Pairs
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import ANY, tag_of
 from mosaik.schema.spec import contents_of, structure_of, with_defaults
+from mosaik.state_machine.values.classes import decode_header
+from mosaik.state_machine.values.stream import unpack
 
 
 @lru_cache(maxsize=16)  # A member asks for each batch, and a client for each connection.
@@ -36,10 +40,11 @@ def reliance(
     # All of them, because the new body of a command may store an argument in any new field.
     spec = spec_builder.amended(definition, spec, flags)
     contents = contents_of(spec)
-    fields = pending_result_defaults(definition, spec)
-    for tag, values in contents.defaults.fields.items():
-        known = contents.calls.classes.get(tag)
-        in_force = {*known.fields, *known.private} if known else set[str]()
+    fields: dict[str, dict[str, bytes]] = {}
+    none = EncodedDefaults()
+    results = spec_builder.with_fields(none, pending_result_defaults(definition, spec), none)
+    for tag, values in (*results.fields.items(), *contents.defaults.fields.items()):
+        in_force = _fields_in_force(spec, tag)
         if pending := {name: it for name, it in values.items() if name not in in_force}:
             fields[tag] = fields.get(tag, {}) | pending
     parts = recorded_calls(spec).parts
@@ -48,6 +53,11 @@ def reliance(
         return Reliance()
     relied = ReliedDefaults(structure_of(spec), EncodedDefaults({}, fields, arguments))
     return Reliance(commands, relied_codec.encode(relied), arguments)
+
+
+def _fields_in_force(spec: MachineSpec, tag: str) -> set[str]:
+    known = contents_of(spec).calls.classes.get(tag)
+    return {*known.fields, *known.private} if known else set()
 
 
 def _relying_commands(definition: Definition, receiver: MachineSpec) -> frozenset[str]:
@@ -89,6 +99,20 @@ def find_unrecorded(
     if is_other or relied.structure != structure_of(spec):
         return None
     return not wanted.keys() <= kept.keys()
+
+
+def is_recordable(relied: EncodedDefaults, spec: MachineSpec) -> bool:
+    """Return True if a sender's defaults are well formed, and none is of a part that is in force."""
+    try:
+        for values in relied.fields.values():
+            for encoded in values.values():
+                parse([*unpack(encoded), None], decode_header)
+        for encoded in relied.arguments.values():
+            msgpack.decode(encoded, type=Raw)
+    except Exception:  # noqa: BLE001 - the bytes may hold anything
+        return False
+    is_in_force = any(_fields_in_force(spec, tag) & it.keys() for tag, it in relied.fields.items())
+    return not is_in_force and recorded_calls(spec).parts.keys().isdisjoint(relied.arguments)
 
 
 def with_relied(spec: MachineSpec, relied: EncodedDefaults) -> MachineSpec:

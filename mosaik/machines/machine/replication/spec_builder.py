@@ -73,14 +73,12 @@ def successor(
     needed = (lacking | defaults.fields.keys()) - defaults.unfit
     encoded = _encoded(
         definition,
-        new._replace(defaults=_of_other_releases(old, new.stored)),
+        new._replace(defaults=_of_other_releases(old, new)),
         Defaults(attributes, defaults.fields),
         new.stored.attributes,
         [each for each in new.fields() if each.is_in_force and each.key in needed],
     )
-    encoded = _with_fields(
-        encoded, returned_defaults(definition, previous, structure), old.defaults
-    )
+    encoded = with_fields(encoded, returned_defaults(definition, previous, structure), old.defaults)
     calls, earlier = recorded_calls(previous), old.defaults.arguments
     arguments = {path: earlier[path] for path in earlier.keys() - calls.parts.keys()}
     arguments |= omissible_defaults(
@@ -142,13 +140,17 @@ def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[
     return schema._replace(defaults=replace(_selected(defaults, parts), arguments=used))
 
 
-def _of_other_releases(old: RowSchema, new: Schema) -> EncodedDefaults:
+def _of_other_releases(old: RowSchema, new: RowSchema) -> EncodedDefaults:
     """Return the defaults that stay pending, because they are of a later version or of other code."""
     defaults = old.defaults
     parts = {("", name) for name in defaults.attributes}
-    parts |= {(tag, name) for tag in new.classes for name in defaults.fields.get(tag, ())}
+    fields = {(tag, name) for tag, each in defaults.fields.items() for name in each}
+    parts |= {it for it in fields if it[0] in new.stored.classes}
+    # Results and events may also lack a field of a class that is not stored.
+    pending = fields - _parts_of(old.in_force) - _parts_of(new.in_force)
+    parts |= {it for it in pending if it[0] in new.in_force.classes}
     retired = _parts_of(old.code) - _parts_of(old.code.without_retired())
-    return _selected(defaults, parts - _parts_of(old.stored) - _parts_of(new) - retired)
+    return _selected(defaults, parts - _parts_of(old.stored) - _parts_of(new.stored) - retired)
 
 
 def _parts_of(schema: Schema) -> set[tuple[str, str]]:
@@ -193,7 +195,7 @@ def _encoded(
     return replace(schema.defaults, attributes=attributes, fields=by_tag)
 
 
-def _with_fields(
+def with_fields(
     defaults: EncodedDefaults, values: Mapping[tuple[str, str], bytes], earlier: EncodedDefaults
 ) -> EncodedDefaults:
     """Add encoded field defaults, up to the size limit. Those recorded `earlier` are always kept."""

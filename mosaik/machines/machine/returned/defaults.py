@@ -15,7 +15,7 @@ from mosaik.state_machine.values.copying import copy_value
 
 def pending_result_defaults(
     definition: Definition, spec: MachineSpec
-) -> dict[str, dict[str, bytes]]:
+) -> dict[tuple[str, str], bytes]:
     """Return the defaults that this code fills into results that lack a new field, by tag and stored name.
 
     The tags are those of the spec. Stored classes are left out, because their rows need the same defaults.
@@ -24,14 +24,13 @@ def pending_result_defaults(
     schema = gaps.schema
     tags = schema.in_force.tags_with(Role.RETURNED) - schema.stored.classes.keys()
     classes = ReturnedClasses(gaps, definition.description.classes, str)
-    defaults: dict[str, dict[str, bytes]] = {}
+    defaults: dict[tuple[str, str], bytes] = {}
     for cls, tag in definition.tags.items():
         for field in described_fields(cls) if tag in tags else ():
             if not (gaps.is_in_force(cls, field) or gaps.is_retired(field)):
                 with suppress(*UNSAVABLE):  # Such a field cannot be filled.
                     encoded = encode_value(classes, copy_value(constant_default(field)))
-                    by_name = defaults.setdefault(schema.recorded_tags.get(tag, tag), {})
-                    by_name[field.stored_name] = encoded
+                    defaults[schema.recorded_tags.get(tag, tag), field.stored_name] = encoded
     return defaults
 
 
