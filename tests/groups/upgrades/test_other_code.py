@@ -173,6 +173,18 @@ async def test_corrected_default_is_not_stored_as_the_recorded_one(members: Memb
     assert await second.group.query(USD.read(CURRENCY)) == "'EUR'"
 
 
+async def test_comparison_warns_of_correcting_a_default_that_is_not_in_force(
+    members: Members,
+) -> None:
+    _, canary, _ = await members.form(3, machine=OLD)
+    await deploy(EUR, canary)
+    await canary.group.execute(order(EUR))
+    await deploy(USD, canary)
+    applier = canary.group._running.host.applier
+    texts = [each.text for each in applier.code.compare(applier.machine_spec)]
+    assert any("'EUR' -> 'USD' (if a command has relied on" in each for each in texts)
+
+
 async def test_default_of_a_client_is_recorded_although_no_member_has_it(members: Members) -> None:
     _, follower, _ = await members.form(3, machine=OLD)
     async with client_of(members, follower, EUR) as client:

@@ -21,8 +21,7 @@ def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[An
     calls = union_members(definition.commands_under(spec).union) if pending else ()
     return {
         call: needs_mark(
-            f"the type of {path} does not allow the default with which another release has set "
-            "timers or enqueued tasks",
+            f"the type of {path} does not allow the default with which another release has run commands",
             "Keep that type in a union, or give the argument another name",
         )
         for call in calls

@@ -2,7 +2,7 @@
 
 import reprlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from mosaik.encoding.computed_defaults import find_computation
 from mosaik.encoding.constant_defaults import constant_default
@@ -21,6 +21,11 @@ from mosaik.schema.change import SchemaChange, Verdict
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.rejections import rejection_fields
+
+_WHILE_PENDING: Final = (
+    "if a command has relied on the old one, commands with the new one are refused until the field "
+    "is in force"
+)
 
 
 def default_flaw(definition: Definition, tag: str, name: str) -> str:
@@ -48,18 +53,23 @@ def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaC
     for name in sorted(defaults.attributes.keys() - replaced_defaults(schema, defaults)):
         attribute = state.attributes[name]
         yield from _edit(
-            classes, attribute.where, defaults.attributes[name], attribute.default, "groups"
+            classes,
+            attribute.where,
+            defaults.attributes[name],
+            attribute.default,
+            "new groups only",
         )
     for each in schema.fields():
         if each.key in defaults.fields and _is_fixed(each.field):
             name, own = f"{each.cls.__name__}.{each.field.name}", each.field.fixed_default()
-            yield from _edit(classes, name, defaults.fields[each.key], own, "values")
+            scope = "new values only" if each.is_in_force else _WHILE_PENDING
+            yield from _edit(classes, name, defaults.fields[each.key], own, scope)
 
 
 def _edit(classes: Classes, name: str, old: Any, new: Any, scope: str) -> Iterator[SchemaChange]:
     if _encode(classes, old) != _encode(classes, new):
         edit = f"{reprlib.repr(old)} -> {reprlib.repr(new)}"
-        yield SchemaChange(Verdict.FREE, f"default of {name}: {edit} (new {scope} only)")
+        yield SchemaChange(Verdict.FREE, f"default of {name}: {edit} ({scope})")
 
 
 def _encode(classes: Classes, value: Any) -> bytes:
