@@ -4,6 +4,7 @@ import asyncio
 import time
 from datetime import UTC, datetime
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import pytest
@@ -79,7 +80,8 @@ async def test_paused_host_refuses_times_only_until_log_time_has_caught_up(tmp_p
 
     def fetch(seconds: int) -> int:
         selection = Selection(datetime.fromtimestamp(seconds, UTC))
-        (fetched,) = fetch_backups(bucket.url, tmp_path, selection)
+        with TemporaryDirectory() as directory:
+            (fetched,) = fetch_backups(bucket.url, Path(directory), selection)
         return fetched.contents.clock_offset_ms
 
     with pytest.raises(NotRetained, match="200 s behind"):
