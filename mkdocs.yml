@@ -54,16 +54,6 @@ markdown_extensions:
       permalink: true
       toc_depth: 3
 
-# Pages for contributors. contributing.md links to them.
-not_in_nav: |
-  /explanation/architecture.md
-  /explanation/idempotency-keys.md
-  /explanation/page-file.md
-  /explanation/testing.md
-  /reference/formats.md
-  /reference/simulator.md
-  /reference/store-format.md
-
 nav:
   - Home:
       - index.md
@@ -75,7 +65,6 @@ nav:
       - explanation/guarantees.md
       - faq.md
       - glossary.md
-      - contributing.md
   - Choose a backend:
       - how-to/choose-storage.md
       - how-to/share-a-database.md
@@ -195,7 +184,6 @@ nav:
       - reference/platforms.md
       - reference/compatibility.md
       - reference/rust-crate.md
-      - reference/benchmarks.md
   - Explanation:
       - explanation/effects.md
       - explanation/consensus.md
@@ -209,3 +197,13 @@ nav:
       - explanation/storage-faults.md
       - explanation/network.md
       - explanation/busy-applications.md
+  - Internals:
+      - internals/index.md
+      - internals/architecture.md
+      - internals/testing.md
+      - internals/simulator.md
+      - internals/benchmarks.md
+      - internals/formats.md
+      - internals/store-format.md
+      - internals/page-file.md
+      - internals/idempotency-keys.md

@@ -9,7 +9,7 @@ The packages form five layers. Each package imports only those that are listed b
 * **Entry points:** `network`, `client`, `collections`, `web` and `blocking`.
 * **Tools:** `testing` and `cli`.
 
-docs/explanation/architecture.md has a picture. docs/glossary.md defines the terms.
+docs/internals/architecture.md has a picture. docs/glossary.md defines the terms.
 
 The names below, except the errors, are imported on first use, so that `import mosaik` is fast.
 """

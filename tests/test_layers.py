@@ -1,4 +1,4 @@
-"""The five layers of docs/explanation/architecture.md, as far as the import contract cannot see them."""
+"""The five layers of docs/internals/architecture.md, as far as the import contract cannot see them."""
 
 import subprocess
 import sys

@@ -75,11 +75,11 @@ def rules_of(guarantee: Guarantee) -> Iterator[str]:
 
 
 def main() -> None:
-    reference = DOCS / "reference"
-    write(reference / "simulator.md", "faults", "\n".join(faults()))
-    write(reference / "simulator.md", "bugs", "\n".join(bugs()))
+    simulator = DOCS / "internals" / "simulator.md"
+    write(simulator, "faults", "\n".join(faults()))
+    write(simulator, "bugs", "\n".join(bugs()))
     for guarantee in Guarantee:
-        write(reference / "storage-rules.md", guarantee, "\n".join(rules_of(guarantee)))
+        write(DOCS / "reference" / "storage-rules.md", guarantee, "\n".join(rules_of(guarantee)))
 
 
 if __name__ == "__main__":
