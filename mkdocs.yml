@@ -134,10 +134,8 @@ nav:
           - how-to/manage-snapshots.md
           - how-to/keep-rows-on-disk.md
           - how-to/back-up-and-move.md
-          - how-to/move-a-store.md
+          - how-to/recover.md
           - how-to/erase-data.md
-          - how-to/repair-a-store.md
-          - how-to/recover-from-quorum-loss.md
       - Secure:
           - how-to/issue-credentials.md
           - how-to/require-tickets.md
