@@ -55,31 +55,18 @@ markdown_extensions:
       toc_depth: 3
 
 nav:
-  - Home:
+  - Start here:
       - index.md
+      - how-to/join-a-group.md
+      - how-to/choose-storage.md
+      - how-to/write-a-store.md
+      - how-to/test-crash-recovery.md
+  - Build a service:
       - Tutorial: tutorial.md
       - how-to/write-a-state-machine.md
       - how-to/build-a-web-service.md
       - how-to/run-on-three-hosts.md
       - how-to/change-a-running-service.md
-      - explanation/guarantees.md
-      - faq.md
-      - glossary.md
-  - Choose a backend:
-      - how-to/choose-storage.md
-      - how-to/share-a-database.md
-      - reference/storage-backends.md
-  - Write a store:
-      - how-to/write-a-store.md
-      - how-to/write-an-async-store.md
-      - how-to/write-a-packed-store.md
-      - reference/custom-stores.md
-      - reference/storage-rules.md
-      - reference/storage-engines.md
-  - Test crash recovery:
-      - how-to/test-crash-recovery.md
-      - how-to/test-with-a-database-server.md
-      - how-to/check-linearizability.md
   - Machines:
       - how-to/run-tasks.md
       - how-to/use-timers.md
@@ -98,10 +85,22 @@ nav:
       - reference/row-files.md
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
-  - Build:
+  - Storage:
+      - Backends:
+          - how-to/share-a-database.md
+          - reference/storage-backends.md
+      - Stores of your own:
+          - how-to/write-an-async-store.md
+          - how-to/write-a-packed-store.md
+          - reference/custom-stores.md
+          - reference/storage-rules.md
+          - reference/storage-engines.md
+      - Crash tests:
+          - how-to/test-with-a-database-server.md
+          - how-to/check-linearizability.md
+  - Build on it:
       - how-to/run-in-your-server.md
       - how-to/serve-with-django.md
-      - how-to/join-a-group.md
       - Clients:
           - how-to/use-a-client.md
           - how-to/use-without-asyncio.md
@@ -182,7 +181,10 @@ nav:
       - reference/platforms.md
       - reference/compatibility.md
       - reference/rust-crate.md
+      - faq.md
+      - glossary.md
   - Explanation:
+      - explanation/guarantees.md
       - explanation/effects.md
       - explanation/consensus.md
       - explanation/membership.md

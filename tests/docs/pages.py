@@ -43,10 +43,10 @@ def python_blocks(page: Path) -> list[str]:
     return _PYTHON.findall(page.read_text("utf-8"))
 
 
-def files(page: Path) -> dict[str, str]:
-    """Return the content of each file that the page tells the reader to create, by path."""
+def files(*pages: Path) -> dict[str, str]:
+    """Return the content of each file that the pages tell the reader to create, by path."""
     parts: dict[str, list[str]] = {}
-    for name, code in _FILE.findall(page.read_text()):
+    for name, code in _FILE.findall("\n".join(page.read_text() for page in pages)):
         snippet = _SNIPPET.fullmatch(code)
         parts.setdefault(name, []).append((ROOT / snippet[1]).read_text() if snippet else code)
     return {name: "\n\n".join(blocks).rstrip("\n") + "\n" for name, blocks in parts.items()}

@@ -15,6 +15,8 @@ from tests.docs.crash_bugs import BUGS
 from tests.docs.pages import DOCS, ROOT, files, python_blocks
 
 PAGE = DOCS / "how-to" / "test-crash-recovery.md"
+#: These continue the files of `PAGE`, or add some to its directory.
+SEQUELS = [DOCS / "how-to" / "check-linearizability.md", DOCS / "how-to" / "search-for-bugs.md"]
 OPENING_TEST = "test_crashes.py"
 
 
@@ -44,7 +46,7 @@ def run(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def write(directory: Path) -> Path:
-    for name, text in files(PAGE).items():
+    for name, text in files(PAGE, *SEQUELS).items():
         (directory / name).write_text(text)
     return directory / "check_dice.py"
 

@@ -21,6 +21,7 @@ from tests.golden.stability import (
 )
 
 GUIDES = (
+    "join-a-group",
     "write-a-state-machine",
     "build-a-web-service",
     "run-on-three-hosts",

@@ -208,7 +208,7 @@ async def test_call_to_a_dead_node_lets_other_tasks_run(cluster: Cluster) -> Non
 async def test_check_fails_if_the_restart_changes_the_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    dice = files(DOCS / "how-to" / "test-crash-recovery.md")["dice.py"]
+    dice = files(DOCS / "how-to" / "search-for-bugs.md")["dice.py"]
     (tmp_path / "lone_dice.py").write_text(dice)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     recorder = Recorder()
