@@ -65,7 +65,7 @@ nav:
       - Tutorial: tutorial.md
       - how-to/write-a-state-machine.md
       - how-to/build-a-web-service.md
-      - how-to/run-on-three-hosts.md
+      - how-to/deploy.md
       - how-to/change-a-running-service.md
   - Machines:
       - how-to/run-tasks.md
@@ -117,12 +117,9 @@ nav:
           - how-to/move-from-etcd.md
   - Operate:
       - Run:
-          - how-to/deploy.md
-          - how-to/spread-over-zones.md
           - how-to/runbook.md
           - Reported problems: reference/problems.md
           - how-to/administer-a-cluster.md
-          - how-to/operate-a-node.md
           - how-to/change-timeouts.md
           - how-to/use-read-leases.md
       - Monitor:
@@ -166,13 +163,11 @@ nav:
           - reference/clients.md
           - reference/blocking.md
           - reference/streams.md
-          - reference/servers.md
           - reference/etcd.md
       - In operation:
           - reference/configuration.md
           - reference/cli.md
           - reference/administration.md
-          - reference/node-command.md
           - reference/deployment.md
           - reference/recovery.md
           - reference/metrics.md

@@ -398,7 +398,7 @@ scp() { cp "$1" "$2" "../${3%%:*}/${3#*:}"; }
 
 @pytest.mark.slow
 def test_guides_rollout_deploys_to_all_hosts_or_stops_at_the_first_refusal(tmp_path: Path) -> None:
-    guide = (DOCS / "how-to/run-on-three-hosts.md").read_text()
+    guide = (DOCS / "how-to/deploy.md").read_text()
     (script,) = re.findall(r"```bash\n(.*?)```", guide, re.DOTALL)
     script = REMOTE + script.replace("/etc/shop/", "").replace("/srv/shop", ".")
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]

@@ -24,7 +24,7 @@ GUIDES = (
     "join-a-group",
     "write-a-state-machine",
     "build-a-web-service",
-    "run-on-three-hosts",
+    "deploy",
     "change-a-running-service",
     "choose-storage",
     "write-a-store",

@@ -28,9 +28,9 @@ from mosaik.testing import free_ports
 from tests.blocking.support import until
 from tests.docs.pages import DOCS, commands, files
 
-PAGES: Final = [DOCS / "how-to" / "run-in-your-server.md", DOCS / "reference" / "servers.md"]
-FILES: Final = {name: text for page in PAGES for name, text in files(page).items()}
-COMMANDS: Final = [command for page in PAGES for block in commands(page) for command in block]
+PAGE: Final = DOCS / "how-to" / "run-in-your-server.md"
+FILES: Final = files(PAGE)
+COMMANDS: Final = [command for block in commands(PAGE) for command in block]
 #: Seconds for any one step, on a loaded machine.
 TIMEOUT: Final = 90
 #: Seconds for a worker's call, which may have to outlast a member's start. gunicorn allows 30.

@@ -43,7 +43,7 @@ _RETRY_DELAY: Final = 1.0
 
 
 class Outcome(StrEnum):
-    """How a reload has ended. docs/reference/node-command.md describes each."""
+    """How a reload has ended. docs/reference/deployment.md describes each."""
 
     DEPLOYED = "deployed"
     UNCHANGED = "unchanged"

@@ -15,7 +15,7 @@ from mosaik._system.ports import free_ports
 from tests.blocking.support import until
 from tests.cli.node.host.test_supervisor import TIMEOUT, Host, needs_signals
 
-GUIDE = Path(__file__).parents[4] / "docs/how-to/run-on-three-hosts.md"
+GUIDE = Path(__file__).parents[4] / "docs/how-to/deploy.md"
 SHOP = """
 from mosaik import Machine, Table, command
 

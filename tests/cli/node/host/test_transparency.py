@@ -26,7 +26,7 @@ if sys.platform == "win32":
 assert sys.platform != "win32"
 
 TIMEOUT = 120
-REFERENCE = Path(__file__).parents[4] / "docs/reference/node-command.md"
+REFERENCE = Path(__file__).parents[4] / "docs/reference/deployment.md"
 NODE = [sys.executable, "-m", "mosaik", "node"]
 CONFIG = """
 [network]
@@ -268,7 +268,7 @@ def terminal(tmp_path: Path, prefix: list[str], cleanup: ExitStack) -> Terminal:
 
 
 def test_every_row_of_the_table_has_a_test() -> None:
-    section = REFERENCE.read_text().split("## As without the parent\n")[1].split("\n## ")[0]
+    section = REFERENCE.read_text().split("## As without the parent\n")[1].split("\n##")[0]
     assert set(re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:]) == COVERED
 
 
