@@ -66,21 +66,19 @@ nav:
       - how-to/write-a-state-machine.md
       - how-to/build-a-web-service.md
       - how-to/deploy.md
-      - how-to/change-a-running-service.md
+      - how-to/upgrade-an-application.md
   - Machines:
       - how-to/run-tasks.md
       - how-to/use-timers.md
       - how-to/index-records.md
       - how-to/change-many-rows.md
       - how-to/keep-a-ledger.md
-      - how-to/upgrade-an-application.md
       - how-to/inspect-the-state.md
       - how-to/import-and-export.md
       - how-to/search-for-bugs.md
       - reference/machines.md
       - reference/tasks.md
       - reference/types.md
-      - reference/upgrades.md
       - reference/rows-on-disk.md
       - reference/row-files.md
       - explanation/machine-or-state-machine.md
@@ -174,7 +172,7 @@ nav:
           - reference/network.md
       - reference/limits.md
       - reference/platforms.md
-      - reference/compatibility.md
+      - reference/upgrades.md
       - reference/rust-crate.md
       - faq.md
       - glossary.md

@@ -12,7 +12,7 @@ import pytest
 from mosaik.testing import MachineHarness
 from tests.docs.pages import DOCS, ROOT
 
-PAGE = DOCS / "how-to" / "change-a-running-service.md"
+PAGE = DOCS / "how-to" / "upgrade-an-application.md"
 DIFF = re.compile(r"^```diff\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 

@@ -25,7 +25,7 @@ GUIDES = (
     "write-a-state-machine",
     "build-a-web-service",
     "deploy",
-    "change-a-running-service",
+    "upgrade-an-application",
     "choose-storage",
     "write-a-store",
     "test-crash-recovery",
