@@ -30,42 +30,55 @@ INTERRUPTED: Final = 130
 _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
-#: The module below `mosaik.cli` that defines each command, and the command's summary.
+#: Under each heading of the help: the module below `mosaik.cli` that defines a command, and its summary.
 _COMMANDS: Final = {
-    "backup": ("cluster.administration", "Back up a running group to FILE."),
-    "cluster": ("cluster.up", "Run a local cluster to experiment with."),
-    "drill": ("drill", "Prove a backup by restoring it and starting the machine."),
-    "execute": ("cluster.calls", "Apply a command of your machine."),
-    "key": ("key", "Manage group keys, credentials and ticket keys."),
-    "kv": ("cluster.kv", "Read, write and watch the keys of a KeyValue group."),
-    "leader": ("cluster.administration", "Transfer the leadership of a running group."),
-    "lock": ("cluster.lock", "Run a command while holding a lock."),
-    "locks": ("cluster.kv", "List the locks with their holders and waiters."),
-    "log": ("log", "Inspect, copy, back up and restore a stopped node's logs."),
-    "member": (
-        "cluster.administration",
-        "List, inspect and remove the members of a running group.",
-    ),
-    "node": ("node", "Run a node of the configured groups until SIGTERM or SIGINT."),
-    "purge": ("cluster.purge", "Erase deleted data from every member of a running group."),
-    "query": ("cluster.calls", "Run a query of your machine."),
-    "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
-    "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
-    "reload": ("reload", "Reload this host's node, and exit with the outcome."),
-    "schema": ("schema", "Check whether a machine's code fits existing data."),
-    "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
-    "state": ("state", "Show or export the state of a Machine, and show its history."),
-    "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
-    "storage": ("storage", "List, compare and test backends, and delete a store."),
-    "stream": ("cluster.stream", "List streams and print their items."),
-    "task": ("cluster.tasks", "List, retry, cancel and release the tasks of a Machine."),
-    "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
-    "timer": ("cluster.timers", "List and cancel the timers of a Machine."),
-    "upgrade": ("cluster.administration", "Put a machine's additions or new version in force."),
+    "Run a group": {
+        "cluster": ("cluster.up", "Run a local cluster to experiment with."),
+        "node": ("node", "Run a node of the configured groups until SIGTERM or SIGINT."),
+        "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
+    },
+    "Store, back up and recover": {
+        "storage": ("storage", "List, compare and test backends, and delete a store."),
+        "log": ("log", "Inspect, copy, back up and restore a stopped node's logs."),
+        "backup": ("cluster.administration", "Back up a running group to FILE."),
+        "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
+        "drill": ("drill", "Prove a backup by restoring it and starting the machine."),
+        "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
+    },
+    "Use a Machine": {
+        "execute": ("cluster.calls", "Apply a command of your machine."),
+        "query": ("cluster.calls", "Run a query of your machine."),
+        "state": ("state", "Show or export the state of a Machine, and show its history."),
+        "task": ("cluster.tasks", "List, retry, cancel and release the tasks of a Machine."),
+        "timer": ("cluster.timers", "List and cancel the timers of a Machine."),
+        "schema": ("schema", "Check whether a machine's code fits existing data."),
+    },
+    "Use a key-value store, locks and streams": {
+        "kv": ("cluster.kv", "Read, write and watch the keys of a KeyValue group."),
+        "lock": ("cluster.lock", "Run a command while holding a lock."),
+        "locks": ("cluster.kv", "List the locks with their holders and waiters."),
+        "stream": ("cluster.stream", "List streams and print their items."),
+    },
+    "Administer a group": {
+        "member": (
+            "cluster.administration",
+            "List, inspect and remove the members of a running group.",
+        ),
+        "leader": ("cluster.administration", "Transfer the leadership of a running group."),
+        "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
+        "reload": ("reload", "Reload this host's node, and exit with the outcome."),
+        "upgrade": ("cluster.administration", "Put a machine's additions or new version in force."),
+        "purge": ("cluster.purge", "Erase deleted data from every member of a running group."),
+    },
+    "Manage credentials": {
+        "key": ("key", "Manage group keys, credentials and ticket keys."),
+        "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
+    },
 }
 _LAZY: Final = {
-    name: LazyCommand(f"mosaik.cli.{module}:{name}", summary)
-    for name, (module, summary) in _COMMANDS.items()
+    name: LazyCommand(f"mosaik.cli.{module}:{name}", summary, heading)
+    for heading, commands in _COMMANDS.items()
+    for name, (module, summary) in commands.items()
 }
 
 

@@ -18,6 +18,8 @@ class LazyCommand(NamedTuple):
 
     import_path: str
     summary: str
+    #: The title of the section of the help that lists the command.
+    heading: str = "Commands"
 
 
 def _import_frozen(name: str) -> ModuleType:
@@ -71,5 +73,10 @@ class LazyGroup(click.Group):
         return commands + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, lazy.summary) for name, lazy in self._lazy.items()])
+        width = max(map(len, self._lazy))  # The summaries of all sections start in one column.
+        sections: dict[str, list[tuple[str, str]]] = {}
+        for name, lazy in self._lazy.items():
+            sections.setdefault(lazy.heading, []).append((name.ljust(width), lazy.summary))
+        for heading, rows in sections.items():
+            with formatter.section(heading):
+                formatter.write_dl(rows)

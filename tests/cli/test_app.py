@@ -49,6 +49,15 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
         assert command in output
 
 
+def test_help_groups_commands_by_task_with_storage_second(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert main(["--help"]) == 0
+    _, _, _, first, second, *_ = capsys.readouterr().out.split("\n\n")
+    assert first.startswith("Run a group:\n  cluster ")
+    assert second.startswith("Store, back up and recover:\n  storage ")
+
+
 @pytest.mark.parametrize("command", ["key", "log", "node", "storage"])
 def test_every_command_has_help(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([command, "--help"]) == 0
