@@ -20,6 +20,18 @@ These terms are used throughout; docs/glossary.md has the others.
   The newest applied one is *in force*. *This code* is the class that this node runs, which may differ from it
   during a deployment. What this code has and the spec in force lacks is *pending*.
 * A *hook* is `migrate` or `on_new_cluster`.
+* A *mark* is an annotation for mosaik in the application's code, such as `Since`, `Retired` or `Local`.
+* A *tag* is the name of a class in a schema. An attribute, field or class has a *stored name* in the rows,
+  and a *label*, which is its name in this code.
+* A *recorded* schema or default is one that a spec holds. The word has nothing to do with records.
+
+Other terms are defined by the module that owns them: *head* by `rows.store`, *leaf* and *fork* by
+`rows.collection`, *header* by `cells`, *draft* by `evaluation.draft`, *usage flag* by
+`evaluation.pending_defaults`, *misfit* by `checks.misfits`, and *sweep* and *slice* by `sweeps`.
+
+Three parameters recur. `where` names an attribute or a method in error messages, as in "Shop.orders".
+`check` is a function that raises once the time limit is exceeded. `drops` is the newest version whose
+retired attributes and fields are deleted; see `Definition.drops`.
 
 The core imports nothing from this package.
 """

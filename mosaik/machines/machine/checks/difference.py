@@ -12,11 +12,11 @@ the spec               this code         A call that reads it fails, so that it 
 the spec in force      the next one      The next spec does not come into force.
 =====================  ================  ==============================================================
 
-Python does not enforce annotations, so a row may have a value that neither schema allows. The edit has not
-caused that, so it is no obstacle.
+Python does not enforce annotations, so a row may have a value that neither schema allows. The change of
+schema has not caused that, so such a value is not reported.
 
-Most cells need no walk. A cell can be in the difference only if the type of its attribute is narrower, or if
-it names a header whose class is.
+Most cells need not be parsed. A cell can hold a value to report only if its attribute's type has become
+narrower, or if it names the header of a class that has.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -77,7 +77,8 @@ class Difference:
         }
         #: Each header by its id, and whether its values can be in the difference.
         self._headers: dict[bytes, tuple[Header, bool]] = {}
-        #: The attribute, its container and the outlines of each row that was found to fit.
+        #: A cache of the rows that were found to fit, keyed by the attribute, its container and the row's
+        #: outlines.
         self._fitting: dict[Hashable, None] = {}
 
     @cached_property
@@ -187,7 +188,7 @@ class Difference:
         if tag not in before or tag not in after:
             return tag in before
         wide, narrow = before[tag], after[tag]
-        # What is no field in one schema may be stored as another attribute, with any value.
+        # A name that is not a field in the wide schema may be stored as an extra attribute, with any value.
         has_extra = wide.has_extra and EXTRA in header.names
         names = narrow.fields.keys() if has_extra else narrow.fields.keys() & header.names
         return (

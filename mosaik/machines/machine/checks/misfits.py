@@ -1,7 +1,7 @@
 """Find *misfits*: the parts of a stored value that a schema does not allow.
 
-A part must have a type that its position allows. Wherever it is, its class must also be in the schema, with
-each field or member that it has.
+Each part must have a type that the schema allows at the part's position. In addition, the schema must contain
+the part's class, and each field or enum member that the part uses.
 """
 
 from collections.abc import Hashable, Iterator, Mapping
@@ -68,7 +68,7 @@ class Misfit(NamedTuple):
     field: tuple[str, str] | None = None
 
 
-#: By their positions in one parsed value, which are the same for every schema.
+#: The misfits of one parsed value, by their positions in it. A position is the same under every schema.
 Misfits = dict[Hashable, Misfit]
 #: What identifies a part within its value, the part, the type declared for it, and its path.
 Pending = tuple[Hashable, Any, Type, str]

@@ -17,8 +17,8 @@ _MAX_TOKENS: Final = 128
 class Outliner:
     """Computes outlines: a cell's tokens, with each atom replaced by its class unless a schema names it.
 
-    The header of an enum's member names it, so its value need not be among them, unless a text with
-    that value may be converted to it.
+    An enum member is identified by its header, so the outline need not keep its value. The exception is a
+    text enum, because a stored text with that value may be converted to the member.
     """
 
     def __init__(self, schemas: Iterable[Schema]) -> None:

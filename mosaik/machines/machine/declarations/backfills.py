@@ -1,7 +1,7 @@
 """The `backfill` decorator.
 
-The call of a backfill is encoded and recorded as that of a command, and a timer holds it. So a new backfill
-comes into force as an addition, and a running one outlives edits as any timer does.
+A backfill's call is encoded like a command's, is part of the same schema, and is stored in a timer. So a new
+backfill comes into force as an addition, and a running one survives changes of the code as any timer does.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ class BackfillMethod(TypedMethod[Any, Any]):
         positional = [named.pop(name) for name in [*named] if name not in keywords]
 
         def visit(key: Any, row: Any) -> None:
-            # Each row gets its own arguments, or it would matter which rows share a slice.
+            # Copy the arguments for each row. Otherwise a change to them would reach the other rows of the
+            # slice.
             others = copy_value(named) if named else named
             if function(machine, key, row, *map(copy_value, positional), **others) is not None:
                 raise CodecError(

@@ -18,10 +18,11 @@ class Defaults(NamedTuple):
     """The decoded defaults of one `MachineSpec`. Where it has none, the code's default applies.
 
     Attributes:
-        fields: By class and name.
-        unfit: The keys of those that this code's type does not allow. One has a value if that can be read.
-        contradicted: For each pending default that this code's type does not allow, by its key: its flag,
-            and the refusal that applies once that is set. See `pending_defaults`.
+        fields: The defaults of fields, by class and field name.
+        unfit: The keys of the defaults that this code's type does not allow. Such a default is still in
+            `attributes` or `fields` if it could be decoded.
+        contradicted: Maps the key of each pending default that this code's type does not allow to its usage
+            flag, and to the refusal that applies once the flag is set. See `pending_defaults`.
     """
 
     attributes: Mapping[str, Any] = MappingProxyType({})
@@ -54,5 +55,5 @@ class Defaults(NamedTuple):
         return constant_default(field) if field.retired == NEVER else field.fixed_default()
 
 
-#: The defaults without a spec.
+#: No recorded defaults: every default is taken from the code.
 OF_CODE: Final = Defaults()

@@ -148,7 +148,7 @@ class Definition:
         listed: Mapping[type, Listed],
         arguments: tuple[Any, ...] = (),
     ) -> None:
-        #: From these, another process gets the same definition; see `bare_machine`.
+        #: The class and its type arguments, from which another process rebuilds this; see `bare_machine`.
         self.origin: Final = cls, arguments
         self._bindings = bind_variables(cls, arguments)
         self._name = cls.__name__
@@ -195,7 +195,7 @@ class Definition:
         #: The release that the child processes of tasks must run, if there are any.
         self.code_files: Final = CodeFiles.around(cls.__module__) if has_children else None
         self.task_handlers: Final[dict[type, Handler]] = {}
-        #: By a task's name, what passes an error and a call to its `on_failure`.
+        #: By task name, the function that calls the task's `on_failure` with an error and the task's call.
         self.failure_handlers: Final[dict[str, Callable[[str, Any], Any]]] = {}
         for name, task in tasks.items():
             task.declare_for(cls)
@@ -430,14 +430,17 @@ class Definition:
         )
 
     def drops(self, version: int) -> int:
-        """Return the newest retirement that takes effect at a version.
+        """Return the newest version whose retired attributes and fields are deleted at `version`.
 
         A `Retired()` without a number takes effect at this code's own version.
         """
         return UNVERSIONED if version >= self._version else version
 
     def marked_schema(self, added_by: int, retired_by: int) -> Schema:
-        """Return the state's schema by the marks: `Since` up to `added_by`, `Retired` up to `retired_by`."""
+        """Return the state's schema with the additions up to `added_by`, less what `retired_by` retires.
+
+        Both are versions. The result follows the `Since` and `Retired` marks in this code, and not the log.
+        """
         return self.described(added_by).schema.state.without_retired(self.drops(retired_by))
 
     def row_schema(self, spec: MachineSpec) -> RowSchema:
@@ -556,7 +559,7 @@ def _require_state(of: Any, where: str, name: str) -> None:
     except ConfigError as error:
         if not isinstance(of, type) or is_record(of):
             raise
-        # An annotated logger, metric or generator of ids was hardly meant to be saved as it is.
+        # The attribute is probably a logger, a metric or a generator of ids, and not meant as state.
         raise ConfigError(
             f"{error}. For ids, use an int. Mark what belongs to this process, such as a metric or "
             f"a logger, as `{name}: Local[TYPE]`"

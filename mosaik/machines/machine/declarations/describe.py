@@ -158,9 +158,9 @@ class _Describer:
     def __init__(self, state: DeclaredState, version: int) -> None:
         self._state = state
         self._version = version
-        #: The tags of the classes whose instances name them.
+        #: The tag of each class whose encoded values include a tag.
         self.declared: Final = dict(state.tags)
-        #: The classes that the types so far have named, with their tags.
+        #: The tag of each class that has occurred in the types described so far.
         self._tags: dict[Any, str] = {}
         self._described: dict[Any, Class] = {}
         self._wire = WireDescriber(version, self._tag)
@@ -274,7 +274,8 @@ class _Describer:
 
     def _tag(self, cls: Any) -> str:
         if (cls := _generic_of(cls)) not in self._tags:
-            # No value names a `TypedDict`, or a class that only calls can encode.
+            # A `TypedDict`, or a class that only calls can encode, is not in `declared`, so it gets a new
+            # tag.
             self._tags[cls] = self.declared.get(cls) or self._free_tag(cls)
         return self._tags[cls]
 
@@ -341,7 +342,8 @@ class _Describer:
             yield "None" if value is None else Constant(type(value).__name__, repr(value))
 
     def _enum_values(self, cls: Any) -> Iterator[Alternative]:
-        # Such a model holds members too, because it converts neither defaults nor assignments.
+        # A model with `use_enum_values` may hold members as well as values, because it converts neither
+        # defaults nor assignments.
         if issubclass(cls, Enum) and self._owner in self._with_enum_values:
             yield EnumValue(self._tag(cls))
 

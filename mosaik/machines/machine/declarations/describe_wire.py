@@ -128,7 +128,8 @@ class WireDescriber:
                 slot = replace(slot, name=name)
             if is_positional(part):
                 slot = replace(slot, position=position)
-            # A default gives the meaning of a value only if the encoding can leave the field out.
+            # Describe the default only if the encoding can omit the field. Otherwise the default has no
+            # effect on how a call is read.
             if since > 1 or (config and config.omit_defaults and not field.required):
                 slot = replace(slot, since=since, default=str(encoded_default(default)))
             elif may_be_absent(part, field):

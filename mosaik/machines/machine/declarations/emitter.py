@@ -1,7 +1,7 @@
 """Save and restore the event history of a `Machine` as chunks of its snapshot.
 
-Their chunks precede those of the rows, and start with `_PREFIX`.
-A machine that has emitted nothing writes none.
+The event chunks precede the chunks of the rows, and start with `_PREFIX`. A machine that has emitted nothing
+writes none.
 """
 
 from collections.abc import Iterable, Iterator

@@ -29,9 +29,9 @@ from mosaik.encoding.records import is_model
 from mosaik.errors import ConfigError
 from mosaik.state_machine.values.shapes import cached_properties
 
-#: The classes whose instances need no further look, by top-level package. Names spare the imports.
+#: The classes that are accepted as immutable, by top-level package. They are names, to avoid importing them.
 _KNOWN: Final = {
-    # A class decorator replaces the declarations of fields, and what it assigns is checked then.
+    # A class decorator replaces these field declarations, and the values that it assigns are checked then.
     "attr": {"_CountingAttr"},
     "dataclasses": {"Field"},
     "builtins": {"NoneType", "NotImplementedType", "ellipsis", "range", "type", "module"},

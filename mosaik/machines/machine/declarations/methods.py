@@ -4,8 +4,9 @@ Theory of operation
 -------------------
 Each decorated method gets a `msgspec.Struct` with one field per argument. Reading the method from the
 class returns that struct, so `Seats.reserve("A1", "ann")` builds a value that can be encoded. Reading
-it from an instance returns a method. That of a command asks the machine's runner, which undoes the call if it
-raises. The runner itself calls the undecorated function, so the outermost call pays nothing for that.
+it from an instance returns a method. For a command, that method goes through the machine's runner, which
+undoes the call if it raises. The runner itself calls the undecorated function, so the outermost command has
+no such overhead.
 
 A call is encoded as a map: `{"@": "reserve", "seat": "A1", "who": "ann"}`. So only the method's name
 in the log and the names and types of its arguments matter. The struct fills in defaults when the
@@ -57,7 +58,7 @@ class Method:
     result: Any
     call: Any
     _identity: object
-    #: The parameters that are not arguments of a call.
+    #: The number of leading parameters, such as `self`, that are not arguments of a call.
     leading_parameters = 1
 
     def __init__(

@@ -5,12 +5,14 @@ Theory of operation
 The rows always fit the schema in force, which all members had when it was recorded. During a rollout, this
 code may differ from it in both directions:
 
-* What only the code has, no command may store. A new field is left out of its row while it has its default.
-* What only the spec has, no call may read. Code that lacks a field is refused, so none is ever dropped.
+* A command may not store what only this code declares. A new field is left out of its row while it has its
+  default.
+* A call may not read what only the spec allows. Code that lacks a field is refused, so no field is lost.
 * A renamed class is written under its recorded tag, and read under every tag that it has had.
 
-Only code of the same version can record a schema, because later code need not mark what it adds. Under a
-spec without one, the marks in the code decide. The first leader with code of that version records it.
+Only code whose version equals the spec's can record the spec's schema, because later code need not mark its
+additions with `Since`. If a spec has no schema, the marks in this code are used to derive one, until a leader
+with code of that version records it.
 """
 
 from collections.abc import Iterator, Mapping
@@ -46,7 +48,7 @@ class RowSchema(NamedTuple):
         stored: What the rows may hold.
         code: What this code declares, including what it retires.
         tags: The tag of each class of this code.
-        recorded_tags: What the spec calls the classes that this code has renamed.
+        recorded_tags: For each class that this code has renamed, maps its new tag to its tag in the spec.
         in_force: The whole description, with the calls and their classes. `stored` is its state.
     """
 

@@ -3,9 +3,9 @@
 Theory of operation
 -------------------
 The timers are rows, sorted by due time and key. The leader proposes a `FireTimer` when it expects the first
-timer to be due, and decides from the entry's log time when it runs that: if the timer is the earliest and is
-due, the leader removes it and runs its command. Any other `FireTimer` does nothing. So a timer fires once, in
-order and never early, even if it is proposed twice.
+timer to be due. When it evaluates that entry, it checks against the entry's log time that the timer is the
+earliest and is due. If so, it removes the timer and runs the timer's command. Any other `FireTimer` does
+nothing. So a timer fires once, in order and never early, even if it is proposed twice.
 
 A command's own changes are staged, and take effect only if it returns. A timer's removal is an effect in any
 case, so a command that is rejected does not fire again.
@@ -49,7 +49,7 @@ from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command
 
-#: What a timer counts for besides its key and its command.
+#: The bytes that each timer counts towards the limit, in addition to its key and its command.
 _OVERHEAD: Final = 128
 #: The limit for one timer's command. An entry must have room for it next to a failure.
 MAX_TIMER_COMMAND: Final = 15 << 20
@@ -58,7 +58,7 @@ MAX_DELAY: Final = 1e10
 #: The delay after a timer's first failure, and the longest one.
 _FIRST_RETRY_MS: Final = 1000
 _MAX_RETRY_MS: Final = 5 * 60 * 1000
-#: The build of an index goes on within seconds after a command has removed its duplicate.
+#: A shorter limit for an index build, so that it resumes soon after a command has removed a duplicate.
 _MAX_INDEX_RETRY_MS: Final = 4000
 _MAX_BACKFILLS: Final = 1000
 _MAX_ERROR_NAME: Final = 100

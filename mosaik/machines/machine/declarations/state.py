@@ -57,7 +57,8 @@ class StateDescriptor:
     def __get__(self, machine: Any, owner: type | None = None) -> Any:
         if machine is not None:
             return machine._mosaik_runner.get(self.name)
-        # A read-only copy cannot refuse a change to a record's field, which a command would expect saved.
+        # A read-only copy cannot detect an assignment to a record's field. In a command, that assignment
+        # would be lost silently, so refuse the read.
         if is_running() and has_mutable_record(self.default):
             raise self._refusal()
         return read_only_copy(self.default, self._refusal)
@@ -157,7 +158,7 @@ class DeclaredState:
         # Sorted, so that the order of definition does not affect snapshots and digests.
         self.attributes: Final = dict(sorted(attributes.items()))
         self.indexes: Final = declare_indexes(self.attributes)
-        #: By the label of an attribute.
+        #: The key type of each `Table` attribute, by the attribute's label.
         self.key_types: Final = {
             it.label: key_type for it in attributes.values() if (key_type := _key_type(it.of))
         }
@@ -211,7 +212,8 @@ class DeclaredState:
 def _function_of(default: Any) -> Any:
     """Return the factory function to use for stored rows that refer to this attribute's factory.
 
-    A class or None would be written back under its own name, and would then outlive a rollback.
+    If the declared factory is a class or None, return a function that wraps it. A class or None would be
+    saved under its own name instead of the attribute's, and the rows would keep it after a rollback.
     """
     has_factory = default.__class__ is defaultdict
     factory: Any = default.default_factory if has_factory else None

@@ -1,7 +1,7 @@
 """The `task` decorator.
 
-The call of a task is encoded as that of a command, under a name with `TASK_PREFIX`, and is part of the same
-schema. So a new task or argument comes into force as an addition, and pending calls outlive edits as
+A task's call is encoded like a command's, under a name with `TASK_PREFIX`, and is part of the same schema. So
+a new task or argument comes into force as an addition, and enqueued calls survive changes of the code as
 timers do.
 """
 

@@ -5,8 +5,9 @@ is left out, because its length depends on the rest of the process. A further on
 own allocations have caused it. Waiting for the page file counts too, because a scan may spend nearly all its
 time on that.
 
-A process that gets a small part of a core would so hold its loop beyond the election timeout. So a call also
-ends once it has been running for most of that timeout. One long wait, as at a debugger's prompt, is left out.
+With only a limit on CPU time, a process that gets a small share of a core could block its event loop for
+longer than the election timeout. So a call also fails once its elapsed time is most of that timeout. A single
+long pause, as at a debugger's prompt, does not count.
 """
 
 import gc
@@ -21,10 +22,10 @@ from mosaik.storage.page_file import page_waits
 
 #: The least limit, in seconds. The first call of a method may have to import a module.
 _MIN_SECONDS: Final = 0.1
-#: The limit on the elapsed time: this multiple of the other limit, and at least these seconds.
+#: The limit on elapsed time is this multiple of the limit on CPU time, and at least these seconds.
 _ELAPSED_FACTOR: Final = 3
 _MIN_ELAPSED: Final = 1.5
-#: Seconds between two measurements of the elapsed time. If more than `_PAUSE` pass, they do not count.
+#: Seconds between two measurements of the elapsed time. A gap of more than `_PAUSE` is not counted.
 _STEP: Final = 0.05
 _PAUSE: Final = 0.3
 
@@ -60,7 +61,7 @@ class Budget:
         self._end: Final = _spent_seconds() + self._seconds
         #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
         self._check_from = time.perf_counter() + self._seconds
-        #: The elapsed seconds that count, and up to when.
+        #: The elapsed seconds counted so far, and the time of the last measurement.
         self._elapsed, self._measured_at = self._seconds, self._check_from
         #: Before this time, `used` cannot be above `NEAR`.
         self.near_from: Final = time.perf_counter() + NEAR * self._seconds

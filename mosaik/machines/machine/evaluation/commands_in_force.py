@@ -1,9 +1,10 @@
 """Decode commands with the defaults that the log records, and refuse those that its schema does not allow.
 
-The payload may come from older or newer code than this, or from a timer. A part that it lacks has the default
-that was recorded when the part was added, whatever this code's default is. A part that the spec lacks must
-have its default, because another member's code may lack it too. So must a part that the spec has retired.
-A value that the spec allows and this code's type does not is refused, even if decoding could convert it.
+The payload may come from older or newer code than this, or from a timer. A *part* of a call is an argument,
+or a field within an argument. A part that the payload lacks gets the default that was recorded when the part
+was added, whatever this code's default is. A part that the spec lacks must equal its default, because another
+member's code may lack the part too. So must a part that the spec has retired. A value that the spec allows
+and this code's type does not is refused, even if decoding could convert it.
 
 Every refusal is a failure and no `Rejected`, so it leaves the idempotency key unused.
 """
@@ -44,7 +45,8 @@ class CommandsInForce:
         self._adapter: Adapter | None = None
         self._filler: Editor | None = None
         self._from_extra: Editor | None = None
-        #: They refuse a value for a retired part, and remove or refuse what only the spec has.
+        #: Editors that refuse a value for a retired part, and remove or refuse the parts that only the spec
+        #: has.
         self._retired: Editor | None = None
         self._reducer: Editor | None = None
         self._exact_reducer: Editor | None = None
@@ -178,7 +180,8 @@ class CommandsInForce:
     def admit_query(self, call: bytes) -> None:
         """Raise `VersionNotInForce` if a query passes a value for a retired part.
 
-        Queries wait for no spec. But they may share a class with a command, whose retirement does.
+        A retirement normally applies to queries at once. But a query may share a class with a command, whose
+        retirement applies only once it is in force. Until then, nothing is refused.
         """
         if self._retired_in_queries is None:
             return
@@ -191,7 +194,7 @@ class CommandsInForce:
 
     def defer(self, call: bytes, use: str) -> bytes:
         """Rewrite a call for storage in a timer or task, so that it has only the parts in force."""
-        # The command that does this has a bug, which the end of a rollout does not cure.
+        # A value for a retired part is a bug in the calling command, so waiting for a rollout would not help.
         self._require_defaults(call, use, has_caller=False)
         return call if self._adapter is None else self._adapter.with_retired(self.limit(call, use))
 
@@ -219,7 +222,8 @@ class CommandsInForce:
     def with_earliest_keys(self, payloads: list[bytes], seconds: float = inf) -> list[bytes]:
         """Recompute the fingerprints of idempotency keys as they were before any argument was added.
 
-        That may decode them, so it leaves out those that remain after ``seconds``.
+        That may need slow decoding. So it stops after ``seconds``, and returns only the payloads handled so
+        far.
         """
         if (adapter := self._adapter) is None:
             return payloads

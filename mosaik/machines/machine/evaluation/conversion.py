@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-A value changes only where its type does not allow it as it is, and only into a value that equals it. That
-works in both directions, which a release with such an edit needs in turn:
+A value is converted only if the target type does not allow it, and only into an equal value. A release that
+changes such a type needs conversion in both directions:
 
 1. Until its schema is recorded, the rows keep the earlier types. Its code converts what it reads, and
    converts back what it writes. So all members work on the same rows, and can roll back.
@@ -84,7 +84,7 @@ class Converter:
         return self.value(value, self._schema.attributes[name].type)
 
     def head(self, name: str, cell: Cell, access: Access) -> Cell:
-        """Convert the cell of an attribute that is one row."""
+        """Convert the cell of an attribute that is stored as a single value."""
         return self._cell(name, cell, self._schema.attributes[name].type, access)
 
     def row_value(self, name: str, cell: Cell, access: Access) -> Cell:
@@ -130,9 +130,9 @@ class PendingConversion:
     """Converts between the stored types and this code's, while the code's schema is not yet in force.
 
     Attributes:
-        names: The attributes that they concern.
-        tables: Those of them that this code declares as a `Table`, and that are still stored as a dict.
-        unsorted: The labels of those that are stored as a plain dict with a row per key.
+        names: The attributes whose values need conversion.
+        tables: The attributes that this code declares as a `Table`, and that are still stored as a dict.
+        unsorted: The labels of those `tables` that are stored as a plain dict with a row per key.
         to_code: Converts what the code reads.
     """
 
@@ -196,7 +196,7 @@ class _Walk:
         self._schema = schema
         self._tags = tags
         self._classes = classes
-        #: By its `id`, each object that was visited, and what it has become.
+        #: Maps the `id` of each visited object to that object and its converted value.
         self._seen: dict[int, tuple[Any, Any]] = {}
         self.has_converted = False
 

@@ -18,10 +18,11 @@ from mosaik.machines.machine.sweeps.store import Sweep
 
 @dataclass(slots=True)
 class Draft:
-    """The leader's private copy of the rows, with the revision of the newest event.
+    """The leader's private copy of the rows, which includes the effects of uncommitted commands.
 
-    `follows_commands` tells the hooks that a command has led to these rows. `row_check` has checked an
-    earlier fork for the spec that they precede. `usage_flags` are set together with that spec.
+    `event_revision` is the revision of the newest event. The other fields serve a migration.
+    `follows_commands` is True if any command was applied before it. `row_check` has checked an earlier fork
+    of the rows against the new spec. `usage_flags` are the flags to set together with that spec.
     """
 
     rows: Rows

@@ -14,7 +14,7 @@ class CommandStatus(IntEnum):
 
     SUCCEEDED = 0
     REJECTED = 1
-    #: It leaves its idempotency key unused, so a repeat runs again.
+    #: The command leaves its idempotency key unused, so a retry runs again.
     FAILED = 2
     #: It needs a version that is not in force, and did not run. The result is the message in UTF-8.
     TOO_NEW = 3

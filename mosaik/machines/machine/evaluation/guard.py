@@ -36,7 +36,7 @@ class SchemaGuard:
 
     def _require_readable(self, name: str, head: Head, access: Access, row: Row | None) -> None:
         if misfit := self._removed.find(name, head, row, access.header):
-            # Code that catches the error might go on as if the row were missing.
+            # Remember the failure: code that catches the error might go on as if the row were missing.
             access.failure = unreadable(self._attributes[name].where, misfit.text)
             raise access.failure
 

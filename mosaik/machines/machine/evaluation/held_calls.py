@@ -96,7 +96,7 @@ def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
     tasks = TaskStore(rows)
     for task in tasks.all():
         yield "task", task.id, tasks.call_of(task)
-        # Any other kept command may be waiting for this very spec.
+        # Check a returned command only if its task has failed. Any other may be waiting for the new spec.
         if task.has_returned and task.phase is Phase.FAILED:
             yield "task", task.id, tasks.command_of(task)
 

@@ -14,7 +14,8 @@ from mosaik.state_machine.values.copying import detach
 class InnerCall:
     """A context manager that undoes the changes of the command named `where`, if it raises.
 
-    If that cannot be exact, the exception is still passed on, and the transaction can only end with it.
+    If the changes cannot be undone exactly, the exception still propagates. The transaction is then marked as
+    failed, so the outer command cannot succeed by catching the exception.
     """
 
     def __init__(self, transaction: Transaction, where: str, arguments: Iterable[Any]) -> None:
@@ -57,7 +58,7 @@ class InnerCall:
 
     def _undo(self, error: BaseException) -> None:
         if isinstance(error, Rejected):
-            # It keeps the values with which it was raised, as it does for a client.
+            # Copy the rejection's values before the undo changes them. A client would see the same values.
             copy = detach(error)
             error.args = copy.args
             vars(error).update(vars(copy))

@@ -4,11 +4,11 @@ Theory of operation
 -------------------
 Such code reads copies of the applied state, whose containers refuse writes. That is not enough for a thread
 pool to which a command or hook has handed its work. The pool may swallow the refusal, and an assignment to
-the field of a record cannot be refused at all. So the run that is in progress fails if another thread is
-refused meanwhile, or modifies a copy that it has taken meanwhile.
+the field of a record cannot be refused at all. So a running command or hook fails if, during its run, another
+thread is refused a write, or takes a copy and modifies it.
 
-Nothing tells a pool from an unrelated thread, so mere reading never fails a run. The thread of the event loop
-is known to be unrelated to a hook, and fails none.
+A pool's thread cannot be told from an unrelated one, so reading alone never fails a command or hook. The
+event loop's thread is known to be unrelated to a hook, so nothing that it does fails one.
 """
 
 from collections.abc import Callable
@@ -54,7 +54,8 @@ class Outside:
     def read(self, where: str, peek: Callable[[Callable[[Any], Any]], Any]) -> Any:
         """Return a read-only copy of the attribute `where`. `peek(f)` must return `f(its value)`."""
         access, key = self._run_at_risk(), (where, get_ident())
-        # One copy per attribute and thread bounds the memory. A modified one stays, to fail the run.
+        # Keep one copy per attribute and thread, to bound the memory. A modified copy is kept, so that it
+        # fails the command.
         if access is not None and key in access.lent:
             copy, states = access.lent[key]
             if not any(each.has_changed() for each in states):

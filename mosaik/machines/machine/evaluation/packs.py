@@ -11,8 +11,8 @@ applied again. Each call still has the changes that it would have alone, and `Tr
 final. Where that would not be exact, as after a call that has set a timer, the transaction ends as that of a
 lone command does, and the next call starts another. A call that does not succeed undoes only its own writes.
 
-**Calls are decoded ahead**, a few milliseconds' worth at a time; see `read_ahead`. A call that is decoded in
-vain has had no effect, as if a member had only checked it.
+**Calls are decoded ahead**, a few milliseconds' worth at a time; see `read_ahead`. If the pack ends before a
+decoded call runs, that call has no effect.
 
 **The calls have no log position of their own.** One that asks for it ends the pack; see `PackedContext`.
 """
@@ -39,11 +39,11 @@ from mosaik.state_machine.protocol.isolation import Isolation
 
 #: No further call starts after this CPU time in seconds, which is twice what the importer aims at.
 _CPU_SECONDS: Final = 0.1
-#: Nor after this fraction of the election timeout in elapsed time, because calls may sleep.
+#: No further call starts after this fraction of the election timeout has elapsed, because calls may sleep.
 _FRACTION: Final = 0.2
-#: Nor once the effects have this size. Followers apply them, and watchers get their events, all at once.
+#: No further call starts once the effects have this size. Followers and watchers handle them all at once.
 _ENOUGH_BYTES: Final = 1 << 20
-#: More than the bytes by which the joined effects can exceed the sum of their parts.
+#: An upper bound on the bytes by which the combined effects exceed the sum of the calls' effects.
 _FRAMING: Final = 32
 
 #: A decoded call, and the context variables in which it was decoded and will run.

@@ -6,14 +6,14 @@ During a rollout, a command stores ``Order(currency="EUR")`` by leaving the new 
 recorded default. That default must then outlive a rollback. But a release that was rolled back before it ran
 such a command should leave nothing behind.
 
-So the effects of the first such command also define a row, the *usage flag* of that default. A flag may be
-set without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
-A leader that lacks the default sets the flag at a sender's request; see
+So the effects of the first such command also store a row, the *usage flag* of that default. A flag that is
+set needlessly is harmless: the default is merely kept. A flag's name includes no class, because the class may
+be renamed during the rollout. A leader that lacks the default sets the flag at a sender's request; see
 `mosaik.replica.apply.versions.defaults`.
 
-Code whose type does not allow a flagged default is refused at its start. If it is running already, it must
-not stop, because a majority may have it. It then leaves the default in the spec, fails the calls that use an
-attribute or have an argument that may depend on it, and puts no schema in force.
+Code whose type does not allow a flagged default is refused at its start. A node that already runs such code
+must not stop, because a majority may run it too. That node leaves the default in the spec, and puts no new
+schema in force. It fails each call whose attributes or arguments may depend on the default.
 """
 
 from collections.abc import Iterable
@@ -26,7 +26,7 @@ from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.schema.model import ANY, Class, ClassKind, tag_of
 
 _PREFIX: Final = "@default "
-#: The flag of all arguments, which timers, tasks and idempotency keys leave out in the same way.
+#: One flag for the defaults of all arguments, which timers, tasks and idempotency keys may leave out.
 ARGUMENTS_FLAG: Final = _PREFIX + "arguments"
 
 

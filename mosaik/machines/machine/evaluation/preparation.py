@@ -2,7 +2,8 @@
 
 Theory of operation
 -------------------
-It works on a draft while commands wait, and its effects appear together with the spec. In order:
+The preparation changes a draft while commands wait. Its effects become visible when the new spec comes into
+force. In order:
 
 1. The hooks run: `on_new_cluster` if a cluster has begun, and `migrate` for each new version.
 2. A `Transition` makes the rows fit the new schema, and the calls of timers and tasks are checked.
@@ -86,7 +87,7 @@ class Hooks(NamedTuple):
 class Preparation:
     """Computes the row changes that take the state from the machine spec in force to the next one.
 
-    At the start of a cluster, the two are the same.
+    At the start of a cluster, the next spec is the one in force, and the preparation is needed for the hooks.
     """
 
     def __init__(
@@ -110,7 +111,8 @@ class Preparation:
         self._schema = schema = definition.row_schema(spec)
         state = definition.state
         self._final = Workspace(state, schema, read_defaults(state, schema), spec.version)
-        # A spec without a schema keeps no peer's code out, so only a harness may go by its own marks.
+        # A spec without a schema refuses no member's code, so some leader might not maintain an index. Under
+        # such a spec, only a test harness builds the indexes that this code declares.
         may_index = contents_of(spec).schema is not None or not hooks.is_replica
         recorded = schema.stored.attributes if may_index else {}
         self._indexes = {name: it for name, it in self._final.indexes.items() if name in recorded}
@@ -137,7 +139,8 @@ class Preparation:
         deletions = self._fit_rows(transition) if migrates or is_other else []
         if migrates or recorded_calls(spec) != recorded_calls(old):
             require_held_calls_fit(self._definition, rows, old, spec, check)
-        if spec.version == self._hooks.machine.version:  # An earlier one may lack the attribute.
+        # An earlier version may lack an attribute whose default would be written.
+        if spec.version == self._hooks.machine.version:
             self._add(self._final_transaction().kept_defaults())
         if spec != old:
             is_pending = has_pending_arguments(spec)
@@ -158,7 +161,8 @@ class Preparation:
     def _prepare_tasks(self) -> None:
         """Suspend the tasks of a state that was restored from a backup, and add the periodic tasks.
 
-        A command could add those too. But two clusters that have formed apart merge only if one has none.
+        A command could add the periodic tasks too. But two clusters that have formed separately can merge
+        only if one of them has no commands.
         """
         rows, periods = self._rows, self._definition.periods(self._spec)
         store, now_ms = TaskStore(rows), self._hooks.context.time_ms
@@ -206,7 +210,8 @@ class Preparation:
             transaction.keep_indexes(IndexScope(workspace.indexes, version, self._indexes))
             self._budget.check()
             hook(transaction)
-            # A group that is still in its first migration has no rows to speak of.
+            # Finish the backfills now if another migration follows. Do so in a group's first migration too,
+            # where there are few rows.
             if version < target or self._reached < target == self._old.spec.version:
                 complete_backfills(self._definition, machine, transaction, self._old.commands.read)
             changes = transaction.changes()
@@ -274,7 +279,8 @@ def _defaults_before(
 ) -> Defaults:
     """Return the defaults with which rows are read and written while a new machine spec is prepared.
 
-    What that work leaves out of the rows is read under the spec, so additions get its defaults.
+    A value that the preparation omits from the rows is later read with the new spec's default. So added
+    attributes use the new spec's defaults already.
     """
     if spec == old.spec:
         return old.defaults

@@ -1,9 +1,10 @@
 """Encode defaults for the log (`EncodedDefaults`), and decode them into Python values (`Defaults`).
 
-The default of something that is not in force may stem from a release that was rolled back. If this code gives
-that name another type or container, it means another thing, and the default does not count. It is
-*contradicted*, which matters once a command has used it. But if this code's own default has the same flaw, as
-in ``note: str = None``, this code may be what has recorded it, and it counts.
+A pending default may come from a release that was rolled back. If this code declares the same name with
+another type or container, the recorded default belongs to a different attribute or field, and is ignored.
+Such a default is *contradicted*. That is an error only if its usage flag is set. There is one exception: if
+this code's own default violates the type in the same way, as in ``note: str = None``, this code may have
+recorded the default, so it is used.
 """
 
 from contextlib import suppress
@@ -65,7 +66,8 @@ class _DefaultsReader:
         self._state = state
         self._schema = schema
         former = schema.history.former_tags
-        #: The check of a default, by whether its attribute or field is in force.
+        #: The type checks for defaults: under True for attributes and fields in force, under False for
+        #: others.
         self._checks = {
             True: Difference(schema.stored, schema.code, former),
             False: Difference(None, schema.code, former),

@@ -6,8 +6,8 @@ Whether a row fits depends on its bytes alone. So the leader first checks a fork
 between commands. When it then puts the spec in force, it checks only the rows that have changed since that
 fork.
 
-The log knows nothing of this, and a new leader starts again. A logged cursor would prove nothing: until the
-spec is in force, a member with the old code may lead, and store any old value behind it.
+The progress is not logged, so a new leader starts again. Logged progress would prove nothing: until the spec
+is in force, a member with the old code may lead, and store an old value in a row that was already checked.
 """
 
 from collections.abc import Callable, Iterator
@@ -50,10 +50,10 @@ def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: M
 
 
 class RowCheck:
-    """Checks the large attributes of an old machine spec against a new one. `defaults` are the old.
+    """Checks that the large attributes fit the spec `new`. `defaults` are those of the spec `old`.
 
     Attributes:
-        total: The rows that `start` has to visit, of which it has `done` some.
+        total: The number of rows that `start` has to visit. `done` counts those visited so far.
     """
 
     def __init__(
@@ -63,7 +63,8 @@ class RowCheck:
         self._old, self._new = map(definition.row_schema, self.specs)
         self._drops = definition.drops(new.version)
         self._workspace = Workspace(definition.state, self._new, defaults, self._drops)
-        # The code has the retired fields too, which the rows keep until a sweep deletes them.
+        # Compare with this code's schema, which includes the retired fields. The rows keep those fields until
+        # a sweep deletes them.
         self._difference = Difference(
             self._old.stored, self._new.code, self._new.history.former_tags
         )
@@ -105,7 +106,8 @@ class RowCheck:
         """Scan the source of a new unique index, and raise at a duplicate, so that the old index stays."""
         name, access, holders = index.definition.source, self._access(rows), dict[bytes, Any]()
         source = Elements(access, name, None, rows.collections[name], name)
-        with suppress(CodecError, TypeError):  # The check or the build names such a row.
+        # The row check or the index build reports such a row.
+        with suppress(CodecError, TypeError):
             for _, key, cell in source.rows.after(None):
                 yield
                 self.done += 1
@@ -142,7 +144,7 @@ class RowCheck:
         stale = self._stale_headers(rows)
         fitting = [name for name in self._large(rows) if self._fits(name, rows, stale, check)]
         attributes = self._new.stored.attributes.items()
-        # An index has only values that its source has.
+        # An index holds only values from its source, so it fits if the source does.
         indexes = {name for name, it in attributes if it.index and it.index.source in fitting}
         with_records = [name for name in fitting if rows.collections[name].has_encoded_values]
         return {*fitting, *indexes}, with_records if stale.has_new_retirement else []

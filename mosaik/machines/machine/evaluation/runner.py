@@ -10,9 +10,9 @@ flight. `run` returns the effects, and every member passes them to `apply` once 
 entries. A member stages those on a fork, which replaces the applied rows after the last one. Two rows record
 which hooks have run, so a new leader or a restored snapshot knows what is left to do.
 
-The machine's attributes lead to the transaction of the calling thread. A migration on a worker thread and a
-query on the event loop thus see their own rows, and no other thread can see a draft. `Outside` serves the
-code that has no transaction, and `InnerCall` surrounds a command that another one calls.
+Reading or assigning an attribute of the machine uses the calling thread's transaction. A migration on a
+worker thread and a query on the event loop thus see their own rows, and no other thread can see a draft.
+`Outside` serves the code that has no transaction, and `InnerCall` surrounds a command that another one calls.
 
 An instance that has joined no group keeps real objects for its attributes, so that its methods work as plain
 calls. They are converted to rows whenever rows are needed.
@@ -123,13 +123,13 @@ from mosaik.state_machine.values.table import Bounds, Table, set_key_type
 log = logging.getLogger("mosaik.groups")
 
 _MAX_LOGGED_REJECTIONS: Final = 256
-#: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
+#: The first chunk of a `Machine`'s snapshot. It distinguishes that from a `StateMachine`'s snapshot.
 SNAPSHOT_MAGIC: Final = b"\0rows1"
 _ENTRY_BYTES: Final = 16 << 20
 _MAX_FAILURE_BYTES: Final = 3900
 #: The room that a slice leaves in its entry for its timer and its cursor.
 _SWEEP_BYTES: Final = 4 << 20
-#: The decoded values of fewer deleted rows are not worth emptying the caches.
+#: The caches of decoded values are cleared only after more than this many rows were deleted.
 _MIN_DELETIONS_PER_CLEAR: Final = 2000
 
 
@@ -160,16 +160,16 @@ class Runner:
         self.schema: RowSchema | None = None
         self._defaults = OF_CODE
         self._has_pending_arguments = False
-        #: The defaults that a sender has asked this node to record as the leader.
+        #: The pending defaults that a command's sender relies on, and has asked this leader to record.
         self.relied: ReliedDefaults | None = None
         self.commands = CommandsInForce(definition, self.spec)
         self.returned = Returned(definition, self.spec, self._sends_as_plain)
         self._logged_rejections: Final[set[str]] = set()
         self._workspace = Workspace(definition.state)
-        #: The workspace of commands, which has the schema of that spec.
+        #: The workspace of commands. Unlike `_workspace`, it checks writes against the schema in force.
         self._in_force = self._workspace
         self.rows = Rows()
-        #: From the next reset on, the pool for the rows, and the bytes for their decoded values.
+        #: The page pool that the next `reset` or `restore` uses, and the bytes allowed for decoded values.
         self.next_pool: PagePool | None = None
         self.decoded_limit: int | None = None
         self._deletions_per_clear: int = _MIN_DELETIONS_PER_CLEAR
@@ -185,17 +185,18 @@ class Runner:
         #: Returns the name by which errors refer to this node.
         self.node_label: Callable[[], str] = str
         self._query_budget: Callable[[], Budget] = Budget
-        #: Is told of the calls that come close to a limit. A group replaces it with its own.
+        #: Collects the calls that come close to a limit. A group replaces it with its own `CallHealth`.
         self.health = CallHealth(time.monotonic)
-        #: The class of the latest command that has run, which a timer or a task may have held.
+        #: The class of the latest command that has run, including one run by a timer or returned by a task.
         self._command_class: type = object
-        #: The budget and the class of the latest query, and the part that it had used before its encoding.
+        #: The latest query's budget, its class, and the fraction of the budget used before encoding the
+        #: result.
         self._latest_query: tuple[Budget, type, float] = Budget(), object, 0.0
         self.outside = Outside()
         self.pace = Pace()
-        #: For tests: gets a query and the attributes that it modified in vain.
+        #: For tests: called with a query and the attributes that it modified. Such changes are discarded.
         self.on_modified: Callable[[Any, list[str]], None] | None = None
-        #: The attributes of a machine that has not joined, as far as they were used.
+        #: Before the machine joins a group: the real objects of the attributes that were read or assigned.
         self._plain: Final[dict[str, Any]] = {}
         self._checked: CheckedCall | None = None
         self._staged: Rows | None = None
@@ -269,7 +270,7 @@ class Runner:
         """Encode a timer's or task's call so that every member can read it; see `Definition.encode_call`."""
         # The copy has real containers in place of views.
         encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
-        is_migration = version > self.spec.version  # That precedes its spec.
+        is_migration = version > self.spec.version  # A migration runs before its spec is in force.
         if is_migration:
             return self.commands.without_tags(encoded)
         return self.commands.defer(encoded, f"it {verb}s")
@@ -358,7 +359,7 @@ class Runner:
         rows = self.rows.fork()
         transaction = self._open(rows, _no_limit, is_query=False)
         for name, value in sorted(values.items()):
-            transaction.set(name, real(value))  # A view is that of another machine.
+            transaction.set(name, real(value))  # A view here belongs to another machine.
         rows.apply(transaction.changes())
         transaction.close()
         return rows
@@ -386,12 +387,13 @@ class Runner:
         if not (indexes := self._workspace.indexes):
             return
         if self.query_context is not None:
-            # Before the first entry, a weak query sees the initial state, which no `prepare` has indexed.
+            # Before the first entry, a weak query sees the initial state, whose indexes `prepare` has not
+            # built yet.
             access = transaction.access
             is_initial = access.is_query and not (access.rows.heads or self.spec.is_of_machine)
             scanned = indexes.keys() if is_initial else ()
             transaction.keep_indexes(IndexScope(indexes, self.spec.version, scanned))
-        else:  # Without a group, no `prepare` builds them.
+        else:  # Without a group, `prepare` never builds the indexes.
             transaction.keep_indexes(IndexScope(indexes, self._machine.version, indexes, indexes))
 
     def _begin(
@@ -579,13 +581,15 @@ class Runner:
             result = handler.run(self._machine, command)
             transaction.update_indexes(is_final=True)
         except Rejected as rejection:
-            # The application has not decided this, and no caller would learn of it.
+            # A `DuplicateKey` comes from an index, not from the application. Without a caller it would go
+            # unnoticed, so it counts as a failure.
             if isinstance(rejection, DuplicateKey) and not has_caller:
                 raise
             transaction.access.require_sound_verdict(rejection)
             copy = detach(rejection, check)
             if not has_caller and not self.returned.logged.encode_within(copy, check):
-                copy = Rejected(text_of(rejection))  # No caller gets it, so it need not fail.
+                # No caller receives this rejection, so its text is enough if it cannot be encoded.
+                copy = Rejected(text_of(rejection))
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(copy, check))
         except Exception as error:
             add_remedy(error)
@@ -696,8 +700,9 @@ class Runner:
     def _clear_caches(self) -> None:
         """Free the decoded values of deleted rows, which would otherwise fill the caches to their limit.
 
-        The caches cannot tell those from the others. So they are emptied each time that half as many rows
-        as the state has were deleted, which costs at most two more reads of a row for each deletion.
+        The caches cannot tell the values of deleted rows from the others. So they are cleared whenever the
+        deletions exceed half the number of rows. On average, that costs at most two more decodings per
+        deletion.
         """
         for workspace in self._workspace, self._in_force:
             workspace.codec.clear_cache()

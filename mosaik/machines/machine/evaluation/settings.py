@@ -26,7 +26,8 @@ class SettingsGuard:
         self._expected: dict[str, Any] = {}
 
     def begin(self) -> None:
-        # A stray entry of a declared name would hide the assignment of the same object.
+        # Remove any entry with the name of a declared attribute. Otherwise `undo` could not detect that a
+        # command assigns the same object to that entry again.
         for name in self._entries.copy():
             if name in self._declared:
                 del self._entries[name]

@@ -17,7 +17,8 @@ def layouts_in(rows: Rows, classes: Classes) -> Iterator[tuple[bytes, Layout]]:
     collections = rows.collections
     for names, _, headers in collections[HEADERS].scan() if HEADERS in collections else ():
         for name, header in zip(names, headers, strict=True):
-            with suppress(UnsupportedValue):  # A header outlives the last value of its class.
+            # A header stays in the rows after its class is removed.
+            with suppress(UnsupportedValue):
                 yield name, classes.layout(header)
 
 
@@ -36,13 +37,13 @@ def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
 
 
 class StaleHeaders:
-    """The headers of *stale* rows: those that store a retired field, or omit one without a default.
+    """Finds the headers of *stale* rows, which store a retired field or omit a field without a default.
 
-    If `old` `is_exact`, no row has a field that it lacks.
+    `is_exact` promises that no row has a field which the schema `old` lacks.
 
     Attributes:
-        all: The ids of those, and of the ones with a field that this code lacks.
-        has_new_retirement: Whether one has a retired field that the schema `old` still stores.
+        all: The ids of the stale headers, and of the headers with a field that this code lacks.
+        has_new_retirement: Whether a stale header has a retired field that the schema `old` still stores.
     """
 
     def __init__(
@@ -83,7 +84,7 @@ class StaleHeaders:
 
     @property
     def may_be_urgent(self) -> bool:
-        """True if a row's value may make it `is_urgent`. Its key may do so even if this is False."""
+        """True if a row's value can make the row urgent; see `is_urgent`. Its key always can."""
         return bool(self._urgent or self._with_extra)
 
     def is_urgent(self, key: Cell, cell: Cell) -> bool:

@@ -32,9 +32,9 @@ from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.state_machine.protocol.calls import describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
-#: The tasks' own `concurrency` limits the threads.
+#: The pool has no limit of its own, because each task's `concurrency` limits its threads.
 _threads: Final = LastingExecutor(sys.maxsize, "mosaik-task", TASK_EXIT_WAIT)
-#: A result or an error. A coroutine could not pass on a thread's `StopIteration` by raising it.
+#: A result or an error. The error is returned, because a coroutine cannot raise a thread's `StopIteration`.
 _Ending = tuple[object, BaseException | None]
 
 

@@ -29,7 +29,7 @@ class TaskEntry:
         self._definition = definition
         self._now_ms = context.time_ms
         self._store = store = TaskStore(rows)
-        #: Removes the failed task, which must come back if the sequel fails.
+        #: A second store, for the removal of a failed task. That removal alone is undone if the sequel fails.
         self._removal = TaskStore(rows)
         self.count: Final = command.apply(store, context.cursor.term, context.time_ms)
         self._finish = command if self.count and isinstance(command, FinishRun) else None

@@ -5,12 +5,12 @@ Theory of operation
 An attribute is loaded when it is first read: as a view if it has a row per element, and otherwise as its
 value. An assignment only binds the name, so aliases and swaps behave as in Python.
 
-`changes` then compares what each name is bound to with the rows. A view that has changed its name is moved
-without touching its rows. A real container is split into rows. An attribute that has its default again loses
-its head, so that code which lacks the attribute finds nothing of it.
+`changes` then compares what each name is bound to with the rows. If a view is now bound to another name, its
+collection is renamed without touching the rows. A real container is split into rows. An attribute that equals
+its default again is removed from the rows, so code that does not declare the attribute finds no data for it.
 
-The annotation decides how a value is written, but the head decides how it is read. So a release may change
-the type of a key to one that needs the other form.
+The annotation decides whether a container is written as one value or as a row per element. Reading follows
+the stored head instead. So a release may change the key type to one that needs the other form.
 
 The commands of a pack share a transaction, and `advance` separates each from the next.
 
@@ -65,7 +65,7 @@ from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.stream import pack
 from mosaik.state_machine.values.table import Table, convert_keys
 
-#: What a default raises that cannot be rows. It fails the commands that use it, and not the group.
+#: The errors from encoding a default. They fail the commands that use the default, and not the group.
 UNSAVABLE: Final = (CodecError, TypeError, ValueError)
 
 
@@ -94,7 +94,7 @@ class Transaction:
         self._workspace = workspace
         self.access = access
         self.context: ApplyContext | None = None
-        #: That of the newest event before this transaction.
+        #: The revision of the newest event before this transaction.
         self.revision = revision
         self.events: list[tuple[str, bytes]] = []
         self.timers: TimerChanges | None = None
@@ -104,13 +104,14 @@ class Transaction:
         #: True for the commands of a pack.
         self.is_packed = False
         self._values: dict[str, Any] = {}
-        #: The cell from which each attribute in one row was decoded.
+        #: For each loaded attribute that is stored as a single value, the cell that it was decoded from.
         self._loaded: dict[str, Cell] = {}
         self._opened: list[Elements] = []
-        #: A container that its assignment replaced by a sorted copy, and what it held then.
+        #: For each set or dict that was replaced by a sorted copy when assigned: the original, and its
+        #: contents at that time.
         self._copied: dict[str, tuple[Any, Any]] = {}
         self._indexes: IndexKeeper | None = None
-        #: How many of the headers of `access` earlier commands of a pack have stored.
+        #: How many of `access.headers` the earlier commands of a pack have already stored.
         self._interned = 0
 
     def keep_indexes(self, scope: IndexScope) -> None:
@@ -387,7 +388,7 @@ class Transaction:
     def modified(self) -> list[str]:
         """Return the attributes that a query has modified, except any that may hold a `defaultdict`."""
         names = {change[1] for change in self.changes()} & self._values.keys()
-        # An empty view loses its head if a release has made that the default.
+        # Ignore empty views: `changes` drops a stored empty container if a release has made that the default.
         names -= {
             name for name, it in self._values.items() if isinstance(it, ContainerView) and not it
         }

@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 The leader runs it on a fork of the rows, after any `migrate`. Its changes and the next spec take effect
-together. It changes how values are stored, and never a value:
+together. The transition changes how values are stored, but not the values themselves:
 
 1. A default that the next spec does not carry over is written out wherever the rows leave it out.
 2. Retired attributes and fields are deleted.
@@ -11,7 +11,8 @@ together. It changes how values are stored, and never a value:
 4. A text or a dict is converted where its type has become a `StrEnum` or a `Table`, also before `migrate`.
 5. A dict or set becomes one row if its keys have been widened to a type that needs that.
 
-If a stored value is wider than the next schema, it raises `RowDoesNotFit`, and nothing takes effect.
+If the next schema does not allow a stored value, the transition raises `RowDoesNotFit`, and nothing takes
+effect.
 
 Commands wait meanwhile, so large attributes are left to a `RowCheck` before, and to a sweep afterwards.
 """
@@ -82,7 +83,8 @@ class Transition:
         done, to_sweep = (
             row_check.finish(self._rows, self._check) if row_check else (set[str](), [])
         )
-        done -= converted  # That check has let pass what should have been converted.
+        # The row check accepts unconverted values, so check these attributes again.
+        done -= converted
         # A value is rewritten through this code's classes, so it must fit those first.
         readable = Difference(old.stored, new.code, former)
         stale = self._stale_headers(drops, unrecorded_fields(new))
@@ -126,7 +128,8 @@ class Transition:
         for change, row in cells:
             self._check()
             if readable.find(name, head, row, access.header) is None:
-                with suppress(CodecError):  # The check of the rows names one that is left.
+                # `_require_fit` later reports a row that stays unconverted.
+                with suppress(CodecError):
                     if (converted := converter.change(change, kind, access)) != change:
                         yield converted
 
@@ -144,7 +147,8 @@ class Transition:
             if len(transaction.get(name)) < len(mapping):
                 return
             changes = transaction.changes()
-        # An unfinished index knows its records by their sort keys, so it is built again.
+        # An index under construction tracks its progress by the source's sort keys, which have changed. So
+        # its build starts again.
         indexes = self._workspace.indexes.items()
         others = {each: it for each, it in indexes if it.definition.source != name}
         self._add(changes + end_index_sweeps(self._rows, others))
@@ -207,7 +211,8 @@ class Transition:
         if (maxlen := getattr(converted, "maxlen", None)) is not None and count > maxlen:
             raise self._misfit(name, None, f"has {count:,} items")
         head = access.encode(_filled(converted, stored), attribute.where)
-        changes: list[Change] = [(DEFINE, name, kind, head)]  # A new head has no rows.
+        # `DEFINE` removes the rows, so they are put again.
+        changes: list[Change] = [(DEFINE, name, kind, head)]
         for columns in () if collection is None else collection.scan():
             self._check()
             changes += [(PUT, name, *row) for row in zip(*columns, strict=True)]

@@ -46,7 +46,7 @@ VIEWS: Final[dict[Any, type[ContainerView]]] = {
     StableSet: SetView,
     deque: DequeView,
 }
-#: A default with more elements gets its rows in advance, because a command may lack the time.
+#: A default with more elements is written to the rows in advance, because a command may lack the time.
 _LARGE_DEFAULT: Final = 100
 LARGE_ROW: Final = 16 << 10
 
@@ -57,7 +57,8 @@ class Workspace:
     """The codecs, defaults and guards with which transactions read and write rows under one schema.
 
     Attributes:
-        indexes: Those to maintain. The code cannot read the `redefined` ones.
+        indexes: The indexes to maintain. They include the `redefined` ones, which are in force but which this
+            code lacks or defines differently, and therefore cannot read.
         kept: The attributes that keep their rows even if they have their default.
         read_guard: Set with `checks_reads`, if the code differs from the schema. So is `write_guard`.
         conversion: Set with `checks_reads`, if the code has types to which stored values are converted.
@@ -105,9 +106,10 @@ class Workspace:
         if schema is not None:
             self.kept |= state.attributes.keys() - defaults.attributes.keys()
             self.kept &= schema.stored.attributes.keys()
-        #: The function that each attribute's rows name, and its own, where it no longer shares one.
+        #: For each attribute whose rows name a `defaultdict` factory that is no longer its own: the factory
+        #: that the rows name, and the one that the attribute declares.
         self.unshared: Final = _unshared_factories(state, schema) if schema else {}
-        #: The empty container for the cell of each head.
+        #: A cache of decoded empty containers, by the cell in their head.
         self.empties: Final[dict[Cell, Any]] = {}
         self.default_cells: Final = {
             name: self.codec.encode(each.default, each.where, lambda: None)[0]

@@ -7,8 +7,8 @@ followers, snapshots and offline tools need to know nothing of indexes.
 
 It equals a scan of its source as long as every leader maintains it in the same way. Three rules ensure that:
 
-* It cannot be read before it is complete. The migration that precedes the first spec to list it builds a
-  small one, and starts a sweep for a large one; see `keeper`.
+* It cannot be read before it is complete. Before the first spec with the index comes into force, the
+  migration builds the index if it is small, or else starts a sweep; see `keeper`.
 * That spec holds its definition, and code that lacks it or has another is refused; see `recorded`.
 * Nothing else can write to it; see `view`.
 

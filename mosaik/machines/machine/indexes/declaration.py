@@ -77,9 +77,9 @@ class DeclaredIndex(NamedTuple):
     """An `IndexOf` that has been validated against its source attribute.
 
     Attributes:
-        text: Spells the `definition`. The rows hold it, to say how the index was built.
-        getters: Read the fields of a record.
-        types: Convert each of those, and then the record's key. None leaves one as it is.
+        text: The `definition` as text. It is stored in the rows, to show how the index was built.
+        getters: One function per indexed field, which reads that field from a record.
+        types: The `KeyType` of each indexed field, and then of the record's key. None means no conversion.
         has_excluded: Whether one of the fields has ``exclude=True``, so that no message may quote it.
     """
 
@@ -166,8 +166,8 @@ def text_of(definition: Index) -> str:
 def entry_types(definition: Index, source: Any) -> tuple[KeyType | None, ...]:
     """Return a `KeyType`, or None, for each indexed field and for the source's key.
 
-    A field's value becomes a member only in a model that holds values. So an entry stays where it is if a
-    release widens the field to a union with the class of those values.
+    A plain value is converted to an enum member only if the model has ``use_enum_values``. So an index entry
+    keeps its sort key if a release widens an enum field to a union with the class of the enum's values.
     """
     key, value = (*get_args(bare_type(unaliased(source))), Any, Any)[:2]
     records = [it for it in map(bare_type, union_members(value)) if is_record(class_in(it))]

@@ -1,10 +1,11 @@
 """`IndexKeeper`: updates the indexes of a `Machine` within a transaction, and builds small ones.
 
-A row of its own says that an index is built, because an empty index has no rows.
+A separate row, the *built flag*, says that an index is complete. The index's own rows cannot show that,
+because an empty index has none.
 
-While a sweep builds an index, that holds exactly the records whose sort key is at most the sweep's cursor. No
-code can read it, and each command updates it once, at its end. Clearing or assigning the source gives the
-records other sort keys, so the build then starts again.
+While a sweep builds an index, the index holds exactly the records whose sort key is at most the sweep's
+cursor. The application cannot read the index yet, and each command updates it once, when the command ends.
+Clearing or assigning the source gives the records other sort keys, so the build then starts again.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -38,8 +39,8 @@ _BUILT: Final = "@index "
 class IndexScope(NamedTuple):
     """The declared indexes, and the version in force.
 
-    Of those that are not built, a transaction `may_build` some when its code reads them. It `must_build` a
-    part of these in any case.
+    `may_build` names the unbuilt indexes that a transaction builds when the application reads them.
+    `must_build` names those among them that it builds even if they are not read.
     """
 
     indexes: Mapping[str, DeclaredIndex]
@@ -108,7 +109,7 @@ class IndexKeeper:
         for name, index in self._scope.indexes.items():
             if (is_final or index.definition.is_unique) and self._is_due(index):
                 if name not in self._trackers:
-                    self._get(name)  # `adopt` gives it one.
+                    self._get(name)  # `adopt` creates the tracker.
                 self._refresh(index)
         self._is_final = is_final
         if is_final and SWEEPS in self._access.rows.heads:

@@ -17,7 +17,8 @@ def write_refusal(where: str) -> ConfigError:
 class IndexView(TableView):
     """A read-only `Table` view of an index. It calls `refresh` before each lookup and each loop.
 
-    A loop runs on the entries of its start. Otherwise it would meet a record again that its body has moved.
+    A loop sees the entries as they were at its start. Otherwise it could visit a record twice, if the loop's
+    body changes an indexed field.
     """
 
     __slots__ = ("_refresh",)

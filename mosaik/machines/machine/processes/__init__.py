@@ -9,8 +9,9 @@ It belongs to a `ProcessTree`, so it ends with the node however that ends, and s
 
 **A child runs the release of its node, or does not run.** `imports` compares each file with that release
 before it is executed, also in the middle of a run. If one differs, the child says so and is killed. The
-leader hands the run over, which costs no attempt. `waiting` holds that function until the file matches again,
-or a deploy replaces the node. `group_calls` treats the child's calls like those of a client.
+leader then enqueues the task again, without using up an attempt. `waiting` keeps that function from starting
+until the file matches again, or a deploy replaces the node. `group_calls` treats the child's calls like those
+of a client.
 
 `pool` decides which child runs a call, `handle` is the node's side of one child, and `child` is the other.
 

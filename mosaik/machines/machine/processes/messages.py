@@ -19,11 +19,11 @@ from mosaik.primitives.position import Index
 from mosaik.state_machine.protocol.calls import describe_error, text_of
 from mosaik.state_machine.protocol.error_site import format_frames
 
-#: The child's output up to this line is no message. A `sitecustomize` may have printed it.
+#: The child's messages begin after this line. Earlier output, as from a `sitecustomize`, is ignored.
 GREETING: Final = b"task process ready\n"
 #: A child's `multiprocessing.current_process` has this name.
 PROCESS_NAME: Final = "mosaik-task"
-#: The name of the node's main module in a child. It is that of `multiprocessing`, which libraries know.
+#: The name of the node's main module in a child. `multiprocessing` uses this name too, so libraries know it.
 MAIN_ALIAS: Final = "__mp_main__"
 _MAX_MESSAGE: Final = 256 << 20
 _LENGTH_SIZE: Final = 4
@@ -76,7 +76,7 @@ class GroupReply(NamedTuple):
 
     Attributes:
         applied_at: The index of a command. With an error, ``outcome`` is the text of `ResultUnavailable`.
-        spec: The one in force, unless an earlier reply in this run had it.
+        spec: The spec in force, or None if an earlier reply in this run has sent it.
     """
 
     outcome: bytes

@@ -16,7 +16,7 @@ from mosaik.machines.machine.processes.messages import (
     Returned,
 )
 
-#: Seconds in which a child must import the application, and after which an unused one ends.
+#: The seconds that a child has to import the application, and the seconds after which an idle child ends.
 _START_TIMEOUT: Final = 120.0
 _IDLE_TIMEOUT: Final = 300.0
 
@@ -32,7 +32,8 @@ class ProcessPool:
         self._slots = {
             name: asyncio.Semaphore(it.options.concurrency) for name, it in definition.tasks.items()
         }
-        #: With the timer that ends each. The last one is used first, so that a surplus expires.
+        #: Each idle child, with the timer that ends it. The newest is reused first, so that surplus children
+        #: expire.
         self._idle: dict[ChildProcess, asyncio.TimerHandle] = {}
         self._users = 0
 

@@ -24,7 +24,7 @@ class WaitingFunctions:
         self._on_resumed: Final = on_resumed
         self._watching: asyncio.Task[None] | None = None
         if files is not None:
-            # Read the release now. By the first run, another may be in its place.
+            # Read the code files now. A deploy may replace them before the first run.
             self._reading = asyncio.create_task(run_in_thread(files.release), name="mosaik release")
 
     def add(self, name: str, path: str) -> None:

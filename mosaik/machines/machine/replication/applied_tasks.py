@@ -153,7 +153,7 @@ class AppliedTasks:
 
     async def cancellations(self, wanted: TaskFilter) -> list[object]:
         only_failed = wanted.state == "failed"
-        # From the end, so that no queue starts a task that a later entry would cancel.
+        # Cancel the last tasks first, so that no queue starts a task that a later entry would cancel.
         return [CancelTasks(ids[::-1], only_failed) for ids in reversed(await self._select(wanted))]
 
     def pause(self, function: str, *, is_paused: bool) -> list[object]:

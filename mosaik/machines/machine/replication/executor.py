@@ -22,7 +22,7 @@ from mosaik.state_machine.protocol.context import ApplyContext
 
 #: How the metrics name each `CommandStatus`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "deferred")
-#: A chunk ends once its results have this size, because the member of their callers decodes them at once.
+#: A chunk ends once its results have this size, because the callers' member decodes them in one step.
 _RESULT_BYTES: Final = 128 * 1024
 
 
@@ -39,7 +39,8 @@ class EffectsExecutor(ReplicaExecutor):
         self._runner = runner
         self._parts = StagedParts(runner)
         self._counts = counts
-        #: For each entry of the current chunk from `_first` on, its effects and what the metrics count.
+        #: For each entry of the current chunk, which starts at the index `_first`: its effects, and its
+        #: command's name and outcome for the metrics.
         self._effects: tuple[bytes | None, ...] = ()
         self._outcomes: list[tuple[str, str] | None] = []
         self._first = 0

@@ -1,8 +1,8 @@
 """The ``MIGRATION`` entries: their payload, and how a replica collects them.
 
 A payload is one byte that tells whether it starts a migration, and then a part from `Runner.prepare`. A
-``VERSION`` entry makes the parts visible. They are discarded by whatever shows that their leader gave up:
-an entry of another term, a command, or another first part.
+``VERSION`` entry makes the parts visible. The parts are discarded if an entry shows that their leader gave
+up: an entry of another term, a command, or another first part.
 """
 
 import asyncio

@@ -1,11 +1,12 @@
 """For a purge, erase or report the deleted data that unfinished sweeps, timers and tasks still contain.
 
-Commands drop what the work does not need: the keys in the progress of sweeps, the traces of timers that are
-gone, and the earlier errors of tasks that will run again. The rest fails the purge. That is any sweep, since
-it may hold arguments, a copy of keys or retired values, and each task or timer that has failed. Those do not
-end by themselves, and dropping one would lose acknowledged work. Pending tasks and timers are ordinary state.
+Internal commands erase the data that is no longer needed: the keys in the progress of sweeps, the traces of
+timers that are gone, and the earlier errors of tasks that will run again. Two kinds of work make the purge
+fail: any sweep, since it may hold arguments, a copy of keys or retired values, and each task or timer that
+has failed. Those do not end by themselves, and dropping one would lose acknowledged work. Pending tasks and
+timers are ordinary state.
 
-The texts enter the log, so they name code and never a key.
+The failure messages are written to the log, so they name functions and commands, but never a key.
 """
 
 from collections import Counter

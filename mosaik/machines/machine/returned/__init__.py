@@ -6,7 +6,8 @@ These values outlive the code that wrote them. Clients and members with other co
 table caches results, and a watch replays events. They are written as state is, so each names its class and
 its fields. Two rules keep an edit from changing one:
 
-* A writer names only the classes that the description has in that role, so the comparison sees every edit.
+* A writer encodes only the classes that the schema lists for that use, such as events. So the comparison of
+  schemas sees every edit of those classes.
 * A reader fills a missing field only with the default that the log records for it. Any other gap is an error.
 
 A field is *pending* from the first member that has it until the spec that puts it in force. No default is

@@ -38,7 +38,7 @@ from mosaik.state_machine.values.rejections import rejection_fields
 from mosaik.state_machine.values.shapes import MemberShape, Names, UnsupportedValue
 from mosaik.state_machine.values.stream import Reader, unpack
 
-#: Among the fields of a header, it precedes the name of one that the writer has retired.
+#: In a header's list of fields, the prefix of a field that the writer has retired.
 RETIRED: Final = "-"
 #: The last field in the header of an enum whose members are texts. Code that declares `str` reads the text.
 _IS_TEXT: Final = "@str"
@@ -55,8 +55,8 @@ class Gaps:
     """Decides which default, if any, fills a field that this code has and a received value lacks.
 
     Attributes:
-        may_convert: Whether other code may have written text for a member, a dict for a table, or the
-            reverse. Until then, no value is walked.
+        may_convert: Whether other code may have written a text for an enum member, a dict for a `Table`, or
+            the reverse. While it is False, values are not searched for parts to convert.
     """
 
     def __init__(self, definition: Definition, spec: MachineSpec) -> None:
@@ -165,7 +165,8 @@ class Gaps:
         fields = described_fields(cls)
         others = sorted(known.fields.keys() - {each.stored_name for each in fields})
         lacking = (each for each in fields if not self.is_in_force(cls, each))
-        if not self._is_recorded:  # Then only the history is certain.
+        # Without a recorded schema, only the fields that the history has retired are known to be missing.
+        if not self._is_recorded:
             lacking = (each for each in fields if each.stored_name in self.lost_names(cls))
         return next(filter(None, (self.describe_lacking(cls, it, others) for it in lacking)), "")
 
@@ -173,7 +174,8 @@ class Gaps:
 class _NamedMember(MemberShape):
     """The shape of an enum that decodes a value only if it names the same member in this code.
 
-    Nothing refuses a client in whose code another member has the value. It gets `Unknown`.
+    A client's code is not checked against the schema, so it may give the value to another member. Such a
+    client gets `Unknown` instead of the wrong member.
     """
 
     def __init__(self, cls: Any, gaps: Gaps) -> None:

@@ -27,8 +27,8 @@ class ReturnedCodec(ResultCodec):
     A listed rejection is written as a record is: with the stored names of its attributes, and with the
     `fields` of its class. A reader that cannot fill a gap gets the nearest base class that it can read.
 
-    `as_plain` gets what is wrong with a rejection that the schema does not describe. If it returns True,
-    that is written as a plain `Rejected`.
+    If the schema does not describe a rejection, `as_plain` is called with the reason. If it returns True, the
+    rejection is written as a plain `Rejected`.
     """
 
     def __init__(

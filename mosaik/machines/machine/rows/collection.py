@@ -6,11 +6,12 @@ A row has a *sort key*, a key and a value. Rows are sorted by sort key, and kept
 leaf has one list per column, so scans and snapshots handle a whole leaf in one call. A deletion leaves
 nothing behind: an empty leaf is removed, and a sparse one is joined with a neighbour that has room.
 
-A fork shares all leaves, and each side copies a leaf before it first writes to it. A shared leaf thus never
-changes, and the two sides may be used by different threads.
+A *fork* is a copy of a collection that shares all leaves with the original. Each side copies a leaf before it
+first writes to it. A shared leaf thus never changes, and the two sides may be used by different threads.
 
 Where a key does not determine its sort key, as in a dict, an index maps the key's *identity* to the sort key.
-The index is derived from the rows, and is shared in the same way, in shards.
+The identity is a form of the key that is the same for all equal keys, such as 1 and 1.0. The index is derived
+from the rows, and is shared in the same way, in shards.
 
 Columns and shards hold only numbers, strings and bytes, so they are in no reference cycle. They are hidden
 from the garbage collector, which would otherwise visit every row in each full collection.
@@ -26,7 +27,7 @@ import msgspec
 
 from mosaik._util.untracked import untrack
 
-#: A key or a value as a row holds it. Bytes are an encoded value, and anything else stands for itself.
+#: A key or a value as a row holds it. A bytes object is an encoded value; any other cell is the value itself.
 Cell = bytes | str | int | float | bool | None
 #: A row's key and value.
 Row = tuple[Cell, Cell]
@@ -93,10 +94,10 @@ class Collection:
         self.is_indexed: Final = is_indexed
         self.count: int = 0
         self.length = 0
-        #: The calls of `put` and `delete` on this object.
+        #: The number of calls of `put` and `delete` on this object.
         self.writes = 0
         self.has_encoded_keys = self.has_encoded_values = False
-        #: Marks the leaves that no fork shares.
+        #: A token. The leaves whose `owner` it is are not shared with a fork, and may be changed in place.
         self._owner = object()
         #: A leaf is empty only if it is the only one.
         self._leaves: list[Leaf] = [_Leaf(self._owner, [], [], [])]
@@ -254,7 +255,7 @@ class Collection:
 
     def _split(self, number: int, at: int) -> None:
         leaf = self._leaves[number]
-        # Rows that are appended leave full leaves behind.
+        # When rows are appended at the end, keep the old leaf full instead of halving it.
         cut = at if at == _LEAF_ROWS and number == len(self._bounds) else _LEAF_ROWS // 2
         upper = _Leaf(self._owner, leaf.sort_keys[cut:], leaf.keys[cut:], leaf.values[cut:])
         del leaf.sort_keys[cut:], leaf.keys[cut:], leaf.values[cut:]
@@ -320,7 +321,7 @@ class Collection:
             self.count += len(self._leaves[-1].sort_keys)
 
     def _index_all(self, sort_keys: list[Any], keys: list[Cell]) -> None:
-        # As `_index` does. Its three calls per row would be most of the time of a restore.
+        # This inlines `_index`, whose three calls per row would take most of the time of a restore.
         identities = map(identity_of, keys) if self.has_encoded_keys else keys
         own = self._own_shards.get
         for identity, sort_key in zip(identities, sort_keys, strict=True):

@@ -13,7 +13,7 @@ from mosaik.machines.machine.rows.pool import Page, PagePool
 from mosaik.machines.machine.rows.store import INDEXED, Rows
 
 _CHUNK_PAGES: Final = 4096
-#: The attributes of a collection that only reading all its rows would give.
+#: The totals of a collection. They are saved, because recomputing them would read every page.
 _TOTALS: Final = (
     "count",
     "length",

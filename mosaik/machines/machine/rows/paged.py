@@ -23,7 +23,7 @@ _LARGE_FACTOR: Final = 8
 _PAGE_ROWS: Final = 256
 #: About what encoding adds to the lengths of a row's sort key, key and value.
 _FRAMING_BYTES: Final = 10
-#: A scan keeps only its first pages in memory. A long one would evict all others, and then its own.
+#: The number of pages that a scan caches. A long scan would otherwise evict all other pages.
 _KEPT_BY_SCAN: Final = 2
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -140,7 +140,7 @@ class PagedCollection(Collection):
             if _fits(len(page.sort_keys), page.size):
                 self._pool.charge(page)
             else:
-                # Rows that are appended leave full pages behind.
+                # When rows are appended at the end, keep the old page full instead of halving it.
                 is_last = number == len(self._bounds) and sort_key == page.sort_keys[-1]
                 most = _PAGE_ROWS if is_last else (len(page.sort_keys) + 1) // 2
                 self._replace(number, self._paginate(self._pool.peek(page), most))
@@ -170,7 +170,7 @@ class PagedCollection(Collection):
         for first in self._pairs_with(number):
             one, other = self.pages[first : first + 2]
             for page in one, other:
-                if not page.size:  # A page of a checkpoint has none before it is read.
+                if not page.size:  # A checkpoint's page has no size until it is read.
                     self._pool.load(page)
             if (size := one.size + other.size) > JOINED * _PAGE_BYTES:
                 continue

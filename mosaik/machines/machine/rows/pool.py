@@ -2,21 +2,21 @@
 
 Theory of operation
 -------------------
-A `Page` is a leaf whose columns are in memory, in the `PageFile`, or in both. It is evicted in place, so all
-forks that share it gain from that, and no collection needs to know. The oldest is evicted first, by the time
-when it was loaded or last changed.
+A `Page` is a leaf whose columns are in memory, in the `PageFile`, or in both. Eviction changes the `Page`
+object itself, so it frees the memory for all forks that share the page, and no collection needs to be told.
+The page that was least recently loaded or changed is evicted first.
 
-A page that has been written never changes. It loses its owner, so the next change copies it, as it would any
-shared leaf. Its room in the file is freed with the last reference to it. The pool holds only weak ones, so
-the pages of a fork that is dropped are never written.
+A page that has been written never changes. Writing clears its `owner`, so the next change copies the page, as
+it would any shared leaf. The page's space in the file is freed when the last reference to the page is
+dropped. The pool holds only weak references, so the pages of a dropped fork are never written.
 
 Any thread that reads may evict. A collection therefore holds `PagePool.lock` while it changes a page. Readers
 need no lock, because eviction only drops a reference to the columns.
 
 A page that cannot be written stays in memory, beyond the budget. A page that cannot be read raises
 `UnreadablePage`. The application may catch that, and so may code that turns the application's errors into
-results. So no handler is relied on: the two points where a result leaves the rows ask the pool whether any
-read has failed. They are `Runner.query`, and the leader's `Evaluator` with its `Tip`.
+results. So `Runner.query` and the leader's `Evaluator` with its `Tip`, the two points where results leave the
+rows, do not rely on the exception. They ask the pool whether any read has failed.
 """
 
 import threading
@@ -91,7 +91,8 @@ class PagePool:
         self.lock: Final = threading.RLock()
         #: The bytes of each page in memory, the oldest first.
         self._resident: Final = OrderedDict[ref[Page], int]()
-        #: Those that were dropped. That may happen in any thread, and in the middle of any method.
+        #: References to the pages that were garbage-collected, which may happen in any thread and at any
+        #: time.
         self._dropped: Final[list[ref[Page]]] = []
 
     def require_intact(self) -> None:
@@ -128,7 +129,7 @@ class PagePool:
         return page.extent
 
     def charge(self, page: Page) -> None:
-        """Count a page that is new in memory or has changed, and evict others. Hold the `lock`."""
+        """Count the memory of a loaded or changed page, and evict others. The caller must hold `lock`."""
         resident, columns = self._resident, page.columns
         assert columns is not None
         while self._dropped:

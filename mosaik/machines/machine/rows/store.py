@@ -1,14 +1,15 @@
 """`Rows` holds the encoded state of a `Machine` except its events, applies changes and writes snapshots.
 
-Each name has a *head*, which is a kind and a cell. For `VALUE`, the cell is the whole value. For the other
-kinds it is the empty container, and a `Collection` has the elements. An attribute without a head has its
-default. Names that start with "@" are mosaik's own.
+The *head* of a stored attribute is the pair (kind, cell) that says how the attribute is stored. If the kind
+is `VALUE`, the cell is the whole value. If it is `SORTED` or `INDEXED`, the cell is the empty container, and
+a `Collection` has one row per element. An attribute without a head is not stored, and reads as its default.
+mosaik keeps its own state, such as timers, in the same way, under names that start with "@".
 
 A snapshot depends only on the changes that were applied, and not on how rows are spread over leaves. So
 members with equal logs write equal bytes.
 
-With a `PagePool`, the collections of attributes are paged. Those of mosaik have limits, and stay in memory.
-So timers, tasks and the status neither wait for the disk nor meet a corrupt page.
+With a `PagePool`, the collections of attributes are paged. mosaik's own collections are limited in size, and
+stay in memory. So timers, tasks and the status neither wait for the disk nor meet a corrupt page.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -14,8 +14,9 @@ Commands go on meanwhile, and each kind of sweep has a rule for them:
 
 * An index holds exactly the records up to the cursor. Commands maintain those; see `indexes.keeper`.
 * A retired field reads as its default before it is deleted, and no command can store it.
-* A backfill goes by key. The sort keys of a dict change, so there it follows a copy of the keys. In a
-  table, it goes from the start of its range to the last key that the range had when the backfill was started.
+* A backfill visits keys. The sort keys of a dict can change, so a backfill over a dict iterates over a copy
+  of the keys. Over a table, it goes from the start of its range to the last key that the range had when the
+  backfill was started.
 
 `store` has the rows of the sweeps, and `slices` runs them. `planning` says which sweeps a new spec starts,
 and for which it waits. The check of the rows that precedes a spec writes nothing, so it is no sweep; see

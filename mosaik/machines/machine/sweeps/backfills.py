@@ -29,7 +29,7 @@ def new_backfill(
         )
     source = definition.backfill_sources[name]
     rows = transaction.get(source)
-    # A view may stand for a table, and still have the rows of a dict.
+    # Test the real type: a view may report the class `Table` while its rows are still those of a dict.
     if issubclass(type(rows), Table):
         start, end, total = locate(rows, bounds)
         return Sweep(SweepKind.BACKFILL, name, source, total, start=start, end=end, then=then)

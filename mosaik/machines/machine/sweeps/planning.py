@@ -84,8 +84,8 @@ def awaited_sweep(
     """Return a sweep that must end before the machine spec `new` replaces `old`, preferring a stuck one.
 
     A migration must not see half of a backfill, and a backfill may still need the values that a spec
-    retires. One over a dict cannot go on over a table. Any spec could declare a field again whose
-    values are only half deleted.
+    retires. A backfill over a dict cannot continue once the dict is a table. Every new schema waits for
+    deletion sweeps, because it might declare a half-deleted field again.
     """
     if not count_sweeps(rows) or structure_of(old) == structure_of(new):
         return None

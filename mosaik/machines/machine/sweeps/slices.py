@@ -36,13 +36,13 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import preview
 
-#: A slice takes about this long, and the next one starts a period after it. The rest is left to others.
+#: The target duration of a slice, and the time from one slice to the next. Commands run in between.
 SLICE_SECONDS: Final = 0.015
 PERIOD_MS: Final = 25
 _MAX_LIMIT: Final = 4096
 #: A slice that takes this many times as long as planned ends early.
 _OVERRUN: Final = 3
-#: The limit for the copies of keys, unless there is only one.
+#: The limit on the total bytes of the copied keys of dicts. A single copy may exceed it.
 _MAX_KEY_BYTES: Final = 128 << 20
 
 
@@ -58,7 +58,7 @@ class Slice:
     """Visits the next rows of a sweep.
 
     Attributes:
-        changes: Those that the transaction does not know of.
+        changes: The row changes that this slice makes outside its transaction.
     """
 
     def __init__(self, timer: Timer, sweep: Sweep, workspace: Workspace, pace: Pace) -> None:

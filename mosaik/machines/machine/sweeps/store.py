@@ -13,7 +13,7 @@ SWEEPS: Final = "@sweeps"
 KEYS_PREFIX: Final = "@keys "
 #: The rows of a sweep's first slice.
 FIRST_LIMIT: Final = 32
-#: An attribute up to this size is handled in one step, together with the spec that needs it.
+#: An attribute up to this size needs no sweep. It is handled at once, when the new spec is prepared.
 _SMALL_ROWS: Final = 500
 _SMALL_BYTES: Final = 256 << 10
 
@@ -30,14 +30,15 @@ class Sweep(msgspec.Struct, frozen=True, omit_defaults=True):
     """The progress of one sweep over the attribute `source`.
 
     Attributes:
-        name: The stored name of the index or the backfill. A deletion has that of its source.
-        total: The rows that it expects to visit, of which it has `done` some.
+        name: The stored name of the index or the backfill. For a deletion, it is the source's name.
+        total: The number of rows that the sweep expects to visit. `done` counts those visited so far.
         cursor: The sort key of the last row that it has visited, or None before the first.
         end: The last sort key to visit, or None to go on until there is no further row.
         limit: The most rows of its next slice.
         definition: The text of an index's definition.
-        then: The encoded command that follows a backfill. Once that `is_finished`, its timer holds this.
-        fault: Why it is stopped. It quotes keys at most.
+        then: The encoded command to run after a backfill. When the last row was visited, this command moves
+            to the backfill's timer, and `is_finished` is set.
+        fault: Why the sweep has stopped, or "". The text may quote keys, but never values.
         start: The lowest sort key to visit, for a backfill over a range of a table.
     """
 
@@ -102,7 +103,8 @@ def sweep_changes(rows: Rows, staged: Mapping[str, Sweep | None]) -> list[Change
             changes.append((PUT, SWEEPS, key.encode(), None, _encode(sweep)))
         elif exists:
             changes.append((DELETE, SWEEPS, key.encode()))
-        # A backfill over a dict gets a number as its end together with its keys. Any other is a new one.
+        # A backfill over a dict gets an integer `end` when its keys are copied. A sweep without one is a new
+        # sweep under the same key, so the old copy is dropped.
         if KEYS_PREFIX + key in rows.heads and (sweep is None or type(sweep.end) is not int):
             changes.append((DROP, KEYS_PREFIX + key))
     if changes and SWEEPS not in rows.heads:

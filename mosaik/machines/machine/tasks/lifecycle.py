@@ -15,14 +15,16 @@ for good likewise holds the command of `on_failure`; see `evaluation.task_sequel
 stays as failed, even a periodic or replaced one, and later runs only repeat `on_failure`.
 
 **A new leader interrupts the runs of earlier terms**, which makes them due at once. After a transfer of the
-leadership that is free. Otherwise the run is *lost*. Lost runs are counted apart from failures, because most
-have nothing to do with the task. After two in a row, it is a *suspect*, as are the tasks that ran beside it.
-Suspects run one at a time and alone, so only the guilty one loses a third run. It is set aside as failed, and
-its function is paused. Any task may run for hours, so nothing waits for a suspect beyond a limit. A third run
-that was not alone thus proves nothing. It gets a fourth, for which other such suspects wait longer.
+leadership, the interruption is *free*: it does not count against the task. Otherwise the run is *lost*. Lost
+runs are counted apart from failures, because most have nothing to do with the task. A task that loses two
+runs in a row is a *suspect*: it, or a task that ran beside it, may be killing the process. Suspects run one
+at a time and alone, so only the task at fault loses a third run. That task is kept as failed, and its
+function is paused. But a run may take hours, so other tasks wait for a suspect only for a limited time. If
+the third run was therefore not alone, its loss proves nothing. The task then gets a fourth run, and other
+suspects in that situation wait longer for it.
 
-**Free interruptions are limited**, because a task may move the leadership itself, in a way that no member can
-attribute to it. Beyond a number that no deployment reaches, they count as lost runs.
+**Free interruptions are limited**, because a task may move the leadership itself, and no member can detect
+that it did. Beyond a limit that is too high for a deployment to reach, interruptions count as lost runs.
 
 **A lease lets runs outlive their term.** A leader logs one before a move that a task may be waiting for,
 such as its turn in a purge. It goes on with those runs as a follower, and renews the lease until they have
@@ -63,7 +65,8 @@ _LAST_ISOLATION_MS: Final = 600_000
 #: The characters of an error that are kept, normally and while the tasks exceed their limit.
 MAX_ERROR: Final = 1000
 _MAX_ERROR_WHEN_FULL: Final = 60
-#: A larger backlog gets no further frames. In an outage, they would take the room of new tasks.
+#: Above this size of all tasks, errors are stored without tracebacks. In an outage, those would take the room
+#: of new tasks.
 _MAX_SIZE_FOR_FRAMES: Final = MAX_SCHEDULED_BYTES // 8
 _IN_DOUBT: Final = " (a run was cut short, so its effect may have happened)"
 _ERASED: Final = ": (erased by a purge)"
@@ -75,7 +78,7 @@ _HANDED_OVER: Final = (
     "RunLost: the leadership moved during {} runs. The task may move it itself, or take longer than "
     "task_grace_period"
 )
-#: The handovers within one attempt after which a further transfer, or a further stop, counts as a lost run.
+#: The free interruptions of one attempt. After so many, a further transfer or stop counts as a lost run.
 FREE_TRANSFERS: Final = 10
 FREE_STOPS: Final = 100
 
@@ -141,7 +144,7 @@ def requested_changes(
 def _cancel_all(store: TaskStore, tasks: list[TaskState]) -> None:
     # The last comes first, because the removal of a task changes its successor in a queue.
     for task in reversed(tasks):
-        if not task.has_returned:  # Otherwise it is too late, and the machine must learn of that.
+        if not task.has_returned:  # A returned command must still be applied.
             cancel(store, task, task.due_ms)
 
 
@@ -248,7 +251,8 @@ def _add_next_occurrence(
     store: TaskStore, task: TaskState, now_ms: int, error: str, site: ErrorSite | None
 ) -> None:
     if task.period:
-        # A calendar's instant that has passed during the run is made up for. So is one during a retry.
+        # Do not skip an occurrence that became due during this run, if the task has a cron schedule or this
+        # run was a retry.
         makes_up = task.is_running and (task.cron or task.failures)
         due_ms = _next_period(task, task.due_ms if makes_up else now_ms)
         _add_occurrence(store, task.name, task.period, due_ms, error, site)
@@ -321,7 +325,7 @@ def _give_up(
 
 
 def _pause_schedule_if_full(store: TaskStore, name: str) -> None:
-    if store.size > MAX_SCHEDULED_BYTES // 2:  # The rest is for the tasks of commands.
+    if store.size > MAX_SCHEDULED_BYTES // 2:  # Keep half for the tasks that commands enqueue.
         store.pause(name, Pause.FULL)
 
 
@@ -371,7 +375,7 @@ def interrupt(
     if task.phase is Phase.CANCELLING:
         finish(store, task, now_ms)
     elif lost_runs < SUSPECT_RUNS:
-        # It was first in line once, and must not wait behind a backlog now.
+        # Restore the original due time, so that the task does not wait behind newer ones.
         store.update(task, phase=Phase.READY, due_ms=task.first_due_ms, lost_runs=lost_runs)
     elif not is_lost or lost_runs <= SUSPECT_RUNS + task.has_company:
         due_ms = now_ms + _SUSPECT_DELAY_MS

@@ -8,7 +8,7 @@ from mosaik._util.validation import Seconds, seconds
 from mosaik.machines.machine.declarations.schedule import MAX_DELAY
 from mosaik.machines.machine.tasks.store import TaskState
 
-#: The largest share by which a delay grows. None shrinks, because a receiver may have demanded it.
+#: The largest fraction by which jitter lengthens a delay. It never shortens one, which a server may demand.
 _JITTER: Final = 0.25
 
 

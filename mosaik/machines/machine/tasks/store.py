@@ -40,7 +40,7 @@ _HELD: Final = "@tasks_held"
 _COMMANDS: Final = "@task_commands"
 _PAUSED: Final = "@tasks_paused"
 _LEASES: Final = "@task_leases"
-#: What a task counts for besides its cells.
+#: The bytes that each task counts towards the limit, in addition to its cells.
 _OVERHEAD: Final = 256
 _NO_ROWS: Final = Collection(is_indexed=True)
 
@@ -57,14 +57,14 @@ _KEY_STARTED: Final = b"K"
 _KEY_REPLACED: Final = b"S"
 _NAME_FAILED: Final = b"F"
 _NAME_BLOCKED: Final = b"b"
-#: No UTF-8 text has this byte, so it ends one in a sort key.
+#: Terminates a text within a sort key. UTF-8 never uses this byte.
 _END_OF_TEXT: Final = b"\xfe"
-#: It is above whatever may follow a prefix.
+#: Greater than any byte that can follow a prefix, so it ends the range of a scan.
 _BEYOND: Final = b"\xff"
 #: The due time and the position, which follow the name of a ready task.
 _ORDER_BYTES: Final = 16
 
-#: A task whose last so many runs were lost is suspected of killing its process.
+#: A task that has lost this many runs in a row is suspected of killing its process.
 SUSPECT_RUNS: Final = 2
 
 
@@ -107,16 +107,16 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         first_due_ms: When it was first due.
         every_ms: The period, or 0.
         runs: The runs that have started. With the id, it names the current one.
-        term: That of the leader which started the last run.
+        term: The term in which the last run started.
         failures: The runs that raised or timed out.
         lost_runs: The consecutive runs whose leader vanished.
         error: The last error, as "Class: text".
         site: Where that was raised.
         cron: The calendar schedule, in place of a period.
         has_returned: The function has done its work. A further run only proposes the kept command.
-        is_replaced: A later task has got its key, so its function is not kept for a retry if it fails.
+        is_replaced: A later task was enqueued with the same key, so this one is removed if it fails for good.
         is_in_doubt: A run has timed out or was interrupted, and may have had its effect.
-        has_company: It is a suspect, and its last run was not alone.
+        has_company: The task is a suspect, and other tasks ran during its last run.
         final_error: The error for an `on_failure` that has failed, or "". A further run only repeats that.
         handovers: The runs since the last failure that a stop or a transfer has interrupted.
         purge_call: Lets the next run join the purge for which an interrupted run was waiting.

@@ -24,13 +24,14 @@ UNSAVED: Final = b""
 class Access:
     """Reads and writes the cells of one command or query.
 
-    `check` raises when the time is up. `headers` has those that the written cells name.
+    `check` raises when the time is up. `headers` collects the headers that the written cells refer to.
 
     Attributes:
         thread: The only thread that may write.
-        savepoint: That of the innermost command that another has called.
-        failure: Why nothing may be saved, even if the code goes on and returns.
-        lent: The copies that other threads took meanwhile, and what they held; see `Outside`.
+        savepoint: The savepoint of the innermost `InnerCall`, or None outside of one.
+        failure: An error that fails the call even if the application catches it and returns.
+        lent: The copies of attributes that other threads took during the call, with their original contents;
+            see `Outside`.
     """
 
     __slots__ = (
@@ -58,7 +59,7 @@ class Access:
         self.savepoint: Savepoint | None = None
         self.failure: Exception | None = None
         self.lent: dict[tuple[str, int], tuple[Any, list[State]]] = {}
-        #: What describes the row of each object with identity, by the object's `id`.
+        #: By the `id` of each saved object, the `owner` that names the object's row; see `claim`.
         self._owners: dict[int, tuple[Callable[[Any], str], Any]] = {}
 
     def header(self, name: bytes) -> bytes:
@@ -131,7 +132,10 @@ class Access:
                 raise written_by_thread(f"modified its copy of {where}")
 
     def require_sound_verdict(self, rejection: Exception) -> None:
-        """Raise any `failure`, even if the call caught it and rejected, unless `rejection` caused it."""
+        """Raise `failure` if there is one, so that a rejection cannot hide it.
+
+        A `failure` that was caused by `rejection` itself is not raised.
+        """
         if self.failure is not None and self.failure.__cause__ is not rejection:
             raise self.failure
 

@@ -20,7 +20,7 @@ from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.values.keys import MEMBER, require_same_key, sort_key_of, stored_key
 
-#: How code in C complains of a view. `json` names its `__class__`, and others its type.
+#: Matches the errors that C code raises for a view. `json` names the view's `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(
     r"(Dict|Counter|Set|Deque|Table)View\b|([dD]ict|Counter) is not JSON"
 )

@@ -9,7 +9,7 @@ from mosaik.errors import Offline
 from mosaik.replica.apply.kind import Propose
 from mosaik.replica.turns import Turns
 
-#: Seconds between two rounds for the same cause.
+#: The least seconds between two batches with the same cause, such as the same due timer.
 _RETRY_DELAY: Final = 0.1
 
 
@@ -20,7 +20,7 @@ class Alarm:
         self._turns = turns
         self._propose = propose
         self._round: asyncio.Future[Any] | None = None
-        #: The cause of the last round, and the loop time from which it may start another.
+        #: The cause of the last batch, and the loop time from which that cause may start another batch.
         self._cause: object = None
         self._retry_at = 0.0
 
@@ -43,6 +43,6 @@ class Alarm:
         proposed: list[asyncio.Future[Any]] = []
         with suppress(Offline):
             proposed.extend(map(self._propose, commands))
-        # The outcomes do not matter: what has not happened is still in the rows.
+        # The outcomes are ignored: a timer or task that is still due in the rows is proposed again.
         self._round = asyncio.gather(*proposed, return_exceptions=True)
         self._round.add_done_callback(lambda _: self._turns.request())

@@ -11,17 +11,18 @@ the result in the same turn. The core asserts the position. Any log that holds t
 entries before it (Log Matching, thesis §3.5). Committed effects therefore always apply, without a check.
 
 **The tip follows the log.** It is forked from the applied state when that has reached the end of the log,
-which has a committed entry of this term. It stays valid while every new entry is its own. After any other,
-such as a configuration or a version, it is forked again. It is dropped with the leadership, and when the
-applied state is replaced.
+which has a committed entry of this term. It stays valid as long as it has evaluated every new entry. After
+any other entry, such as a configuration or a version, it is forked again. It is dropped with the leadership,
+and when the applied state is replaced.
 
 **Admission comes first.** The tip has a fork of the session table, which the same code feeds with the same
 entries as a replica's. A duplicate, a known idempotency key, a gap or a revoked caller is appended without
 running and without its arguments, and gets its answer when it is applied.
 
-**Nothing leaves the tip.** Its entries may never commit. So even a rejection or a failure is logged, and
-reaches the caller from the applied log. Queries, watches and snapshots see only the applied state. If the
-entry is lost, the next leader runs the command again: it takes effect once, but may run several times.
+**No result is served from the tip**, because its entries may never commit. So even a rejection or a failure
+is logged, and reaches the caller from the applied log. Queries, watches and snapshots see only the applied
+state. If the entry is lost, the next leader runs the command again: it takes effect once, but may run several
+times.
 
 **A failure leaves its idempotency key unused**, so a repeat runs again. It does use up its sequence number,
 so one call has one outcome. A *deferred* command uses up neither; see
@@ -240,7 +241,7 @@ class Evaluator:
             self._tip = None
         if self._migration is not None and not self._migration.has_run:
             return True
-        # Only now, because a migration's thread may fail to read until it has run.
+        # This check comes after the migration's, because its thread can hit a read error until it ends.
         if (pool := self._runner.rows.pool) is not None and pool.file.fault:
             return True
         if self._tip is None and self._migration is None:
@@ -326,7 +327,7 @@ class Evaluator:
             return None
         kind, payload = migration.entries.popleft()
         if kind is EntryKind.VERSION and not upgrade.confirm():
-            # An empty migration replaces the parts, which would otherwise hold up snapshots.
+            # Run an empty migration to discard the appended parts, which would otherwise block snapshots.
             self._upgrade = self._version_in_force()
             return None
         return Proposal(kind, [payload])

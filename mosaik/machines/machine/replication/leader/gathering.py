@@ -2,12 +2,12 @@
 
 A round of replication costs every member nearly the same for one command as for several. If each member or
 client has one caller, their commands overlap but arrive apart, and each would get its own round. So the
-leader notes how many commands were uncommitted at once, and briefly waits for as many before it runs the next
-ones. The callers then get their results together, and return together.
+leader notes how many commands were uncommitted at once, and briefly waits until as many are queued before it
+runs them. The callers then get their results together, and send their next commands together.
 
-A lone caller overlaps with nobody, and never waits. Nor does a queue with one command for each voter.
-A wait that expires shows that the callers are distant, busy or independent of their results. The leader
-then stops waiting, for twice as long each time.
+A single caller never waits, because its commands do not overlap. Nor does a queue that has as many commands
+as there are voters. A wait that expires shows that the callers are distant, busy or independent of their
+results. The leader then does not wait for a period, the *rest*, which doubles with each expired wait.
 
 Waits that succeed can cost too: a caller that pauses between its commands would set the pace of all others.
 So the waits have a budget, which limits their average to the duration of one commit.
@@ -16,15 +16,15 @@ So the waits have a budget, which limits their average to the duration of one co
 from math import inf
 from typing import Final
 
-#: The largest budget: in seconds, and in durations of a commit, which a distant member exceeds.
+#: The limits of the budget: in seconds, and as a multiple of the duration of a commit.
 MAX_WAIT: Final = 0.005
 _MAX_WAIT_COMMITS: Final = 3
-#: The seconds after a proposal for which its callers are expected back.
+#: The seconds after a proposal within which its callers are expected to send their next commands.
 EXPECTED_FOR: Final = 0.05
 #: The bounds of the seconds without waiting that follow an expired wait.
 MIN_REST: Final = 0.02
 MAX_REST: Final = 2.0
-#: Each wait that succeeds shortens the next rest by this factor. So nine in ten must succeed.
+#: Each successful wait shortens the next rest by this factor. Nine of them make up for one expired wait.
 _RECOVERY: Final = 0.925
 
 

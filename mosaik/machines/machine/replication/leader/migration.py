@@ -63,7 +63,7 @@ class Migration:
             for number, part in enumerate(parts):
                 self.entries.append((EntryKind.MIGRATION, encode_part(part, is_first=not number)))
             self.entries.append((EntryKind.VERSION, self._spec))
-        del self._draft  # Freeing a large one must not fall to the event loop.
+        del self._draft  # Free a large draft on this thread, and not on the event loop.
         self.has_run = True
 
     def cancel(self) -> None:

@@ -59,8 +59,9 @@ class MachineLeader:
         self._applier = applier
         self._loop = asyncio.get_running_loop()
         self._alarm = Alarm(port.turns, propose)
-        #: It starts at one and doubles. A timer that kills the process takes its round with it, but
-        #: after a few restarts it is the first in the schedule, where an operator finds it.
+        #: The number of timers to propose at once. It starts at one and doubles. A timer that kills the
+        #: process keeps its whole round from committing. Small rounds let the earlier timers fire, so after a
+        #: few restarts that timer is the first in the schedule, where an operator finds it.
         self._round_size = 1
         self._worker = TaskWorker(port, runner, applier, propose)
         self.evaluator: Final = Evaluator(
@@ -179,7 +180,7 @@ class MachineLeader:
         if not isinstance(command, bytes):
             cls: Any = type(command)
             return name_of(cls)
-        # Only a declared name is certain to be no data.
+        # Report only a declared name. Any other could be the caller's data.
         is_declared = not self._runner.definition.undeclared_name(command)
         return name_in(command) if is_declared else NO_NAME
 
@@ -187,7 +188,7 @@ class MachineLeader:
         activity = self._port.activity
         activity.counters.commands_failed += 1
         method = self._name_of(command)
-        # Timers, backfills, tasks and deployments have problems of their own.
+        # The status reports the failures of timers, backfills, tasks and early calls separately.
         is_early = isinstance(error, AdditionNotInForce) and not error.is_retired
         if not (is_early or isinstance(command, InternalCommand)):
             self._port.call_health.on_failure("command", method, error)

@@ -49,7 +49,7 @@ _SLICE_FRACTION: Final = 0.02
 _SLICE_BYTES: Final = 1 << 20
 #: The bytes that an entry has for a command and its effects.
 _ROOM: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD - EFFECTS_OVERHEAD
-#: After effects of this size, the draft is forked again, so that it shares its memory with the applied rows.
+#: After so many applied bytes, the draft is forked again, so that it shares memory with the applied rows.
 _REFORK_BYTES: Final = 1 << 20
 #: The most slow commands that a node remembers. Each takes at most the size of a timer's key.
 _MAX_SLOW: Final = 1024
@@ -108,7 +108,8 @@ class Tip(Executor):
     ) -> Sequence[bytes]:
         """Run queued commands for one time slice. Return their log entries, which must then be appended."""
         self._refork_if_due()
-        self._budget = Budget(election_timeout)  # Less than a slice precedes the last command.
+        # Shared by the slice, which is far shorter than the limit.
+        self._budget = Budget(election_timeout)
         self._election_timeout = election_timeout
         self._size = 0
         seconds = min(_SLICE_SECONDS, _SLICE_FRACTION * election_timeout)
@@ -132,7 +133,8 @@ class Tip(Executor):
         applier = self._applier
         has_grown = applier.applied_bytes >= self._forked_at + _REFORK_BYTES
         if (pool := self._pool) is not None:
-            # Before the draft's pages are evicted. Otherwise the leader would write each page twice.
+            # Fork again before the draft's pages are evicted. Otherwise the leader would write each page
+            # twice.
             has_grown |= pool.evicted >= self._evicted_at_fork + pool.limit // 4
         if has_grown and applier.applied == self.index:
             self._draft = self._runner.fork()
@@ -219,12 +221,14 @@ class Tip(Executor):
             return evaluated
         hindrance = self._hindrance(command, evaluated.error)
         if hindrance is not None and isinstance(command, InternalCommand):
-            # Its failure schedules its next attempt, which another leader may then make.
+            # Log the failure instead of deferring. That schedules the next attempt, which another leader may
+            # make.
             self._defer(hindrance._replace(is_for_other_code=True), True)
             hindrance = None
         if hindrance is not None and self._defer(hindrance, number is not None):
             return _deferred(hindrance)
-        # An early call is no fault, but a timer has no caller that would learn of the delay.
+        # A call that needs an addition not yet in force is not reported as a failure, unless a timer made it:
+        # a timer has no caller that would learn of the delay.
         is_early = (
             isinstance(evaluated.error, AdditionNotInForce)
             and not evaluated.error.is_retired

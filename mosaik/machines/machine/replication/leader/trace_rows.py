@@ -2,13 +2,15 @@
 
 Theory of operation
 -------------------
-A timer or task of a traced command has a row with the same sort key and key in a second collection. The
-leader derives the changes of these rows from a command's effects, once the outcome is decided, and adds them
-if the entry has room. So they count towards no limit of the application. They are ordinary changes, which
-every member applies. A collection is dropped with its last row.
+If a traced command creates a timer or task, the *owner*, a *trace row* stores the trace context. It is in a
+separate collection, with the owner's sort key and key. The leader derives the changes of these rows from a
+command's effects, once the outcome is decided, and adds them if the entry has room. So they count towards no
+limit of the application. They are ordinary changes, which every member applies. A collection is dropped with
+its last row.
 
-A row outlives its owner if a migration removes that, or if the entry has no room for the change. It is
-removed when it has become the first. That of a timer has the timer's key, so a purge removes it too.
+A trace row is left behind if a migration removes its owner, or if the entry has no room for the deletion.
+Such a row is deleted once it is the first of its collection. A timer's trace row contains the timer's key, so
+a purge deletes it too.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +26,8 @@ MAX_TRACE_BYTES: Final = 16 << 20
 _OVERHEAD: Final = 64
 #: The most rows that one command adds to a collection, and the most leftovers that it removes.
 _PER_COMMAND: Final = 128
-#: The collection that has the owners' keys, and the one that changes only when an owner comes or goes.
+#: For each collection of trace rows: the collection with the owners' keys, and a collection that changes only
+#: when an owner is added or removed.
 _OWNERS: Final = {TIMER_TRACES: (TIMERS, TIMERS), TASK_TRACES: (STATES, CALLS)}
 
 
@@ -62,7 +65,7 @@ def trace_changes(
         return []
     traces = rows.collections.get(name)
     removed = {it: row for it in sort_keys if (row := _row(rows, name, it))[0] is not None}
-    # The retry of a failed task moves it. A timer with the same key is a new one.
+    # Retrying a failed task changes its sort key, and it keeps its trace. A timer with a reused key does not.
     moved = dict(removed.values()) if name == TASK_TRACES else {}
     size = 0 if traces is None else traces.length + _OVERHEAD * traces.count
     added: list[Change] = []

@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-The worker acts on the applied rows alone, and only once they include an entry of its term. It proposes what
-they lack: the end of earlier leaders' runs, and the start of due tasks. It calls a function for each run of
-its term that appears in them, and proposes the outcome until the run disappears. Every applied entry and
-every due time wakes it, so nothing polls.
+The worker acts on the applied rows alone, and only once they include an entry of its term. It proposes to end
+the runs of earlier leaders, and to start due tasks. For each run of its own term that appears in the rows, it
+calls the task's function, and then proposes the outcome until the run has left the rows. Every applied entry
+and every due time wakes it, so nothing polls.
 
 Under a lease, runs go on after this node's term. Nothing wakes the worker of a follower, so it compares those
 runs with the rows after each renewal. If it is cut off, it cancels them before another leader repeats them.
@@ -64,9 +64,10 @@ log = logging.getLogger("mosaik.groups")
 
 #: Seconds after which a function that was told to stop counts as hung.
 _HUNG_AFTER: Final = 3.0
-#: A thread has delayed the node if it has computed for so many seconds, and the loop was as late at its end.
+#: A task's thread is blamed for delaying the node if it used this many CPU seconds, and the event loop
+#: noticed its end at least as many seconds late.
 _LONG_COMPUTING: Final = 0.1
-#: Seconds for which the status tells of that. A stalled node cannot answer until it is over.
+#: Seconds for which the status reports such a delay. A stalled node cannot answer during the stall itself.
 _DELAY_REPORTED: Final = 300.0
 #: The first and the longest delay in seconds before an outcome is proposed again.
 _FIRST_RETRY: Final = 0.05
@@ -90,9 +91,11 @@ class _Run:
     has_begun: bool = False
     #: True once it has outlived its term.
     is_leased: bool = False
-    #: The `data_stamp` at its start, while it may join the purge of the previous run.
+    #: The `data_stamp` at the run's start, if the previous run was waiting for a purge that this one may
+    #: reuse.
     stamp: object = None
-    #: Its calls of ``purge`` that have not returned, and the seconds of its timeout that they have left.
+    #: The number of its unfinished calls of ``purge``, and the seconds left of the timeout that they have
+    #: paused.
     purge_calls: int = 0
     time_left: float = 0.0
 
@@ -143,7 +146,7 @@ class TaskWorker:
         self._delayed_at: Final[dict[str, float]] = {}
         self._pacer = StartPacer()
         self._holds = 0
-        #: The blocks of `leasing_runs` that are open.
+        #: The number of open `leasing_runs` blocks.
         self._lease_blocks = 0
         self._renewal: asyncio.Task[None] | None = None
         self._quorum_timer: asyncio.TimerHandle | None = None
