@@ -1,7 +1,7 @@
 """``make bench``: measures whole applications, servers, storage backends and single features.
 
 ``make bench ARGS="--only applications --runs 1 --seconds 1"`` is a quick look. Each part imports
-its own modules, so `storage` and `recovery` run without the libraries of the others.
+its own modules, so it runs without the libraries of the others.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
-    if set(selector.parse_known_args(arguments)[0].only) - {"storage", "recovery"}:
-        _add_system_options(parser)
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    _add_part_options(parser, selector.parse_known_args(arguments)[0].only)
     parser.add_argument("--turn-seconds", type=float, default=2.0, help="duration of a row's turns")
     parser.add_argument(
         "--postgres",
@@ -93,27 +93,29 @@ def main(arguments: Sequence[str]) -> int:
     return int(has_failed)
 
 
-def _add_system_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options whose choices need the drivers of the compared systems."""
-    from bench.applications.systems import SYSTEMS
-    from bench.groups.rows import DEFAULT_ROWS, ROWS
+def _add_part_options(parser: argparse.ArgumentParser, parts: Sequence[str]) -> None:
+    """Add the options whose choices come from a part's own modules, if that part is selected."""
+    if "applications" in parts:
+        from bench.applications.systems import SYSTEMS
 
-    parser.add_argument(
-        "--systems",
-        nargs="+",
-        choices=SYSTEMS,
-        default=list(SYSTEMS),
-        help="the systems of `applications`",
-    )
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
-    parser.add_argument(
-        "--rows",
-        nargs="+",
-        choices=ROWS,
-        default=DEFAULT_ROWS,
-        metavar="ROW",
-        help="the rows of `versus-etcd`: %(choices)s",
-    )
+        parser.add_argument(
+            "--systems",
+            nargs="+",
+            choices=SYSTEMS,
+            default=list(SYSTEMS),
+            help="the systems of `applications`",
+        )
+    if "versus-etcd" in parts:
+        from bench.groups.rows import DEFAULT_ROWS, ROWS
+
+        parser.add_argument(
+            "--rows",
+            nargs="+",
+            choices=ROWS,
+            default=DEFAULT_ROWS,
+            metavar="ROW",
+            help="the rows of `versus-etcd`: %(choices)s",
+        )
 
 
 def _applications(options: argparse.Namespace) -> Report:
@@ -121,7 +123,6 @@ def _applications(options: argparse.Namespace) -> Report:
     from bench.applications import compare as applications
     from bench.applications.systems import SYSTEMS, add_commit
     from bench.applications.tables import tables as application_tables
-    from bench.chart import draw_applications
     from mosaik.cli.node.run import run_async
 
     compared = [name for name in options.systems if options.against and SYSTEMS[name].is_mosaik]
@@ -131,6 +132,8 @@ def _applications(options: argparse.Namespace) -> Report:
     )
     results = run_async(measured)
     if options.write and results.rows:
+        from bench.chart import draw_applications
+
         draw_applications(DOCS / "images" / "applications.svg", results.rows, _machine())
     method = f"Medians of {options.runs} turns of {options.seconds:g} s."
     has_failed = any(SYSTEMS[name].is_mosaik for name in results.failures)
@@ -177,7 +180,6 @@ def _delay(options: argparse.Namespace) -> Report:
 
 
 def _versus_etcd(options: argparse.Namespace) -> Report:
-    from bench.chart import draw_servers
     from bench.groups import turns
     from bench.groups.tables import turn_tables
     from mosaik.cli.node.run import run_async
@@ -192,6 +194,8 @@ def _versus_etcd(options: argparse.Namespace) -> Report:
     )
     found = run_async(measured)
     if options.write and (rows := found.against_etcd()):
+        from bench.chart import draw_servers
+
         draw_servers(DOCS / "images" / "benchmark.svg", rows)
     method = f"{options.runs} turns of {options.turn_seconds:g} s, on `{options.stores[-1]}`."
     return Report(f"{method}\n\n{turn_tables(found)}", found, bool(found.failures))
@@ -208,7 +212,6 @@ def _records(options: argparse.Namespace) -> Report:
 
 def _snapshots(options: argparse.Namespace) -> Report:
     from bench import snapshots
-    from bench.chart import draw_disk_usage
     from mosaik.cli.node.run import run_async
 
     logging.getLogger("mosaik").setLevel(logging.ERROR)  # the client warns of each restarted node
@@ -218,9 +221,11 @@ def _snapshots(options: argparse.Namespace) -> Report:
         runs.append(run_async(snapshots.measure(storage, (small, middle, large), snapshots=True)))
         runs.append(run_async(snapshots.measure(storage, (middle,), snapshots=False)))
     if options.write:
+        from bench.chart import draw_disk_usage
+
         draw_disk_usage(DOCS / "images" / "disk-usage.svg", runs)
     joined = run_async(snapshots.join_under_load(options.stores[-1], keys=middle))
-    return Report.of_tables(f"{snapshots.table(runs)}\n\n{joined}")
+    return Report.of_tables(f"{snapshots.growth_table(runs)}\n\n{joined}")
 
 
 def _machines(options: argparse.Namespace) -> Report:

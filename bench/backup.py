@@ -7,11 +7,13 @@ from collections.abc import Mapping
 from statistics import median
 from typing import Final, NamedTuple
 
+from bench.alternation import alternate
 from bench.groups.client import WARM_UP
 from bench.groups.compare import client_of, running
 from bench.groups.on_mosaik import Mosaik
 from bench.groups.system import Workload
 from bench.processes import cpu_seconds
+from bench.report import table
 
 __all__ = ["run"]
 
@@ -33,40 +35,33 @@ class _Cost(NamedTuple):
 async def run(storage: str, *, runs: int, seconds: float) -> str:
     """Measure both groups in ``runs`` pairs for each variant, and return a table."""
     seconds *= 4  # A run must span several uploads.
-    lines = [
-        f"| {storage}, {_WORKLOAD.outstanding} puts in flight | CPU µs per put, off | on | ratio "
-        "| p99 ms, off | on | ratio |",
-        "|---|--:|--:|--:|--:|--:|--:|",
-    ]
+    title = f"{storage}, {_WORKLOAD.outstanding} puts in flight"
+    lines = [[title, "CPU µs per put, off", "on", "ratio", "p99 ms, off", "on", "ratio"]]
     for name, settings, tail in _VARIANTS:
         off, on = await _compare(storage, settings, runs=runs, seconds=seconds, tail=tail)
         cells = [name]
         for before, after in zip(zip(*off, strict=True), zip(*on, strict=True), strict=True):
             ratio = median(one / other for one, other in zip(after, before, strict=True))
             cells += [f"{median(before):.1f}", f"{median(after):.1f}", f"{ratio:.3f}"]
-        lines.append(f"| {' | '.join(cells)} |")
+        lines.append(cells)
     note = (
         f"Each ratio is the median of {runs} pairs of runs of {seconds:g} s. The CPU time is that of all "
         "three members, and includes the shipping and merging after the load."
     )
-    return "\n".join([*lines, "", note])
+    return "\n\n".join([table(lines, labels=1), note])
 
 
 async def _compare(
     storage: str, settings: Mapping[str, float], *, runs: int, seconds: float, tail: float
 ) -> tuple[list[_Cost], list[_Cost]]:
     plain, shipping = Mosaik(storage), Mosaik(storage, backup=settings)
-    costs: dict[Mosaik, list[_Cost]] = {plain: [], shipping: []}
     async with running(plain, 0.0), running(shipping, 0.0):
-        for system in costs:  # The first run grows the state and the store.
+        for system in plain, shipping:  # The first run grows the state and the store.
             await _measure(system, min(seconds, 1.0), tail)
-        for number in range(runs):
-            # The order alternates, so that a drift of the machine favours neither side.
-            for system in (plain, shipping) if number % 2 else (shipping, plain):
-                costs[system].append(await _measure(system, seconds, tail))
+        off, on = await alternate((plain, shipping), lambda it: _measure(it, seconds, tail), runs)
         bucket = shipping.cluster.directory.with_name("backup")
         assert await asyncio.to_thread(lambda: any(bucket.rglob("*.base"))), "nothing was shipped"
-    return costs[plain], costs[shipping]
+    return off, on
 
 
 async def _measure(system: Mosaik, seconds: float, tail: float) -> _Cost:

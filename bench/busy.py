@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.processes import run_client
-from bench.report import ROOT
+from bench.report import ROOT, table
 from mosaik import Client, Machine, Network, command
 from mosaik._util.loops import new_event_loop
 from mosaik.client.operator import Operator
@@ -64,20 +64,24 @@ class _Result(msgspec.Struct):
 async def run(storage: str, *, runs: int) -> str:
     """Measure each place on each event loop in ``runs`` turns, and return a table."""
     lines = [
-        f"| application, on {storage} | loop | idle: median ms | busy: median ms | busy / idle "
-        "| busy: p99 ms | handlers lost |",
-        "|---|---|--:|--:|--:|--:|--:|",
+        [
+            f"application, on {storage}",
+            "loop",
+            "idle: median ms",
+            "busy: median ms",
+            "busy / idle",
+            "busy: p99 ms",
+            "handlers lost",
+        ]
     ]
     for place, title in _PLACES.items():
         for loop in _LOOPS:
             result = await run_client(_Result, __name__, place, loop, storage, str(runs))
             idle, busy = 1000 * median(result.idle), 1000 * median(result.busy)
             p99 = 1000 * sorted(result.busy)[len(result.busy) * 99 // 100]
-            lines.append(
-                f"| {title} | {loop} | {idle:.2f} | {busy:.2f} | {busy / idle:.1f} | {p99:.1f} "
-                f"| {median(result.losses):.0%} |"
-            )
-    return "\n".join(lines)
+            times = f"{idle:.2f}", f"{busy:.2f}", f"{busy / idle:.1f}", f"{p99:.1f}"
+            lines.append([title, loop, *times, f"{median(result.losses):.0%}"])
+    return table(lines, labels=2)
 
 
 async def _handle(until: float) -> float:

@@ -14,6 +14,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from pydantic import BaseModel, Field, create_model, field_validator
 
+from bench.report import table
 from mosaik import Machine, command
 from mosaik.replica.requests.command_codec import CommandCodec
 
@@ -133,7 +134,7 @@ def _cpu_microseconds(function: Callable[[], object]) -> float:
     return (time.thread_time() - started) * 1e6 / _ITEMS
 
 
-def _row(name: str, of: Any, value: Any, turns: int) -> str:
+def _row(name: str, of: Any, value: Any, turns: int) -> list[str]:
     def put(self: Machine, items: Any) -> None:
         pass
 
@@ -163,7 +164,14 @@ def _row(name: str, of: Any, value: Any, turns: int) -> str:
     rounds = [[*map(_cpu_microseconds, steps)] for _ in range(turns)]
     pydantic, member, decode, sender = map(min, zip(*rounds, strict=True))
     ratio = member / pydantic
-    return f"| {name} | {pydantic:.2f} | {member:.2f} | {ratio:.1f} | {decode:.2f} | {sender:.2f} |"
+    return [
+        name,
+        f"{pydantic:.2f}",
+        f"{member:.2f}",
+        f"{ratio:.1f}",
+        f"{decode:.2f}",
+        f"{sender:.2f}",
+    ]
 
 
 def run(turns: int) -> str:
@@ -173,5 +181,5 @@ def run(turns: int) -> str:
         rows = [_row(name, of, make(range(_ITEMS)), turns) for name, (of, make) in SHAPES.items()]
     finally:
         gc.unfreeze()
-    titles = "| CPU µs per item | Pydantic | member | ratio | decoding alone | sender |"
-    return "\n".join((titles, "|---|--:|--:|--:|--:|--:|", *rows))
+    titles = ["CPU µs per item", "Pydantic", "member", "ratio", "decoding alone", "sender"]
+    return table([titles, *rows], labels=1)

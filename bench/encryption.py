@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from statistics import median
 from typing import Final
 
-from bench.groups.compare import Measurement, measure, running
+from bench.alternation import alternate
+from bench.groups.compare import measure, running
 from bench.groups.on_mosaik import Mosaik
 from bench.groups.system import Workload
+from bench.report import table
 
 __all__ = ["run"]
 
@@ -20,28 +23,35 @@ _WORKLOADS: Final = (
 async def run(storage: str, *, runs: int, seconds: float) -> str:
     """Measure both groups in ``runs`` pairs for each workload, and return a table."""
     lines = [
-        f"| {storage}, 256 puts in flight | plain puts/s | encrypted puts/s | plain CPU µs per put "
-        "| encrypted CPU µs per put | ratio |",
-        "|---|--:|--:|--:|--:|--:|",
+        [
+            f"{storage}, 256 puts in flight",
+            "plain puts/s",
+            "encrypted puts/s",
+            "plain CPU µs per put",
+            "encrypted CPU µs per put",
+            "ratio",
+        ]
     ]
     for workload in _WORKLOADS:
         plain, encrypted = Mosaik(storage), Mosaik(storage, encrypted=True)
-        measured: dict[Mosaik, list[Measurement]] = {plain: [], encrypted: []}
         async with running(plain, 0.0), running(encrypted, 0.0):
-            for system in measured:  # The first run grows the state and the store.
+            for system in plain, encrypted:  # The first run grows the state and the store.
                 await measure(system, workload, min(seconds, 1.0))
-            for number in range(runs):
-                # The order alternates, so that a drift of the machine favours neither side.
-                for system in (plain, encrypted) if number % 2 else (encrypted, plain):
-                    measured[system].append(await measure(system, workload, seconds))
-        rates = [[each.sample.rate for each in side] for side in measured.values()]
+            take_turn = partial(measure, workload=workload, seconds=seconds)
+            measured = await alternate((plain, encrypted), take_turn, runs)
+        rates = [[each.sample.rate for each in side] for side in measured]
         cpu = [
             median(1e6 * each.members_cpu / each.sample.completed for each in side)
-            for side in measured.values()
+            for side in measured
         ]
         ratio = median(on / off for off, on in zip(*rates, strict=True))
         lines.append(
-            f"| values of {workload.value_size:,} bytes | {median(rates[0]):,.0f} "
-            f"| {median(rates[1]):,.0f} | {cpu[0]:.1f} | {cpu[1]:.1f} | {ratio:.3f} |"
+            [
+                f"values of {workload.value_size:,} bytes",
+                *(f"{median(side):,.0f}" for side in rates),
+                *(f"{side:.1f}" for side in cpu),
+                f"{ratio:.3f}",
+            ]
         )
-    return "\n".join([*lines, "", f"The ratio of the rates is the median of {runs} pairs of runs."])
+    note = f"The ratio of the rates is the median of {runs} pairs of runs."
+    return "\n\n".join([table(lines, labels=1), note])

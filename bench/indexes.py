@@ -9,7 +9,9 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Annotated, Any
 
+from bench.alternation import alternate
 from bench.machines import start_group, take_turn
+from bench.report import table
 from mosaik import IndexOf, Machine, Table, command
 
 __all__ = ["run"]
@@ -53,13 +55,12 @@ async def run(turns: int) -> str:
             (await start_group(stack, cls, directory / cls.__name__), _inserts(cls))
             for cls in (_ByHand, _Indexed)
         ]
-        rounds: list[list[float]] = []
-        for _ in range(1 + turns):
-            rounds += [[(await take_turn(*side)).cpu_microseconds for side in sides]]
+        measured = await alternate(sides, lambda side: take_turn(*side), 1 + turns)
     # The first round is the warm-up.
-    by_hand, indexed = map(median, zip(*rounds[1:], strict=True))
-    return (
-        "| index | CPU µs per insert, all three members | ratio |\n|---|--:|--:|\n"
-        f"| a `Table`, kept by hand | {by_hand:.0f} | 1.00 |\n"
-        f"| `IndexOf` | {indexed:.0f} | {indexed / by_hand:.2f} |"
-    )
+    by_hand, indexed = (median(it.cpu_microseconds for it in side[1:]) for side in measured)
+    lines = [
+        ["index", "CPU µs per insert, all three members", "ratio"],
+        ["a `Table`, kept by hand", f"{by_hand:.0f}", "1.00"],
+        ["`IndexOf`", f"{indexed:.0f}", f"{indexed / by_hand:.2f}"],
+    ]
+    return table(lines, labels=1)

@@ -17,6 +17,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
+from bench.report import table
 from mosaik import (
     ConsensusConfig,
     Group,
@@ -169,23 +170,28 @@ async def run(rows: int) -> str:
                 machines[label](), storage, rows, Path(directory)
             )
     times = [
-        f"| {label}, rows = {storage} | {1000 * it.visit_all:,.0f} | {1000 * it.visit_range:.0f} "
-        f"| {1000 * it.delete_range:.1f} | {it.visit_all / it.delete_range:.0f} |"
-        for (label, storage), it in found.items()
-    ]
-    sizes = [
-        f"| {label} | {found[label, 'memory'].memory:.0f} | {found[label, 'file'].page_file:.0f} "
-        f"| {found[label, 'memory'].snapshot:.0f} |"
-        for label in machines
-    ]
-    return "\n".join(
         [
-            f"| drop {_DROPPED:,} of {rows:,} rows, CPU ms | backfill over all rows "
-            "| backfill over the range | `delete_range` | first / last |",
-            "|---|--:|--:|--:|--:|",
-            *times,
-            "\n| bytes per row | in memory | in the page file | in a snapshot |",
-            "|---|--:|--:|--:|",
-            *sizes,
+            f"drop {_DROPPED:,} of {rows:,} rows, CPU ms",
+            "backfill over all rows",
+            "backfill over the range",
+            "`delete_range`",
+            "first / last",
         ]
+    ]
+    times += (
+        [
+            f"{label}, rows = {storage}",
+            f"{1000 * it.visit_all:,.0f}",
+            f"{1000 * it.visit_range:.0f}",
+            f"{1000 * it.delete_range:.1f}",
+            f"{it.visit_all / it.delete_range:.0f}",
+        ]
+        for (label, storage), it in found.items()
     )
+    sizes = [["bytes per row", "in memory", "in the page file", "in a snapshot"]]
+    for label in machines:
+        held, paged = found[label, "memory"], found[label, "file"]
+        sizes.append(
+            [label, f"{held.memory:.0f}", f"{paged.page_file:.0f}", f"{held.snapshot:.0f}"]
+        )
+    return "\n\n".join([table(times, labels=1), table(sizes, labels=1)])

@@ -22,7 +22,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from bench.alternation import alternate
 from bench.load import KEYS, VALUE
+from bench.report import table
 from bench.snapshot_member import record_stalls
 from mosaik import (
     ConsensusConfig,
@@ -181,7 +183,7 @@ class _Large(Machine, name="large"):
                 self.accounts.setdefault(key, _Account()).balance += 1
 
 
-async def _snapshot_row(attribute: str, label: str, keys: int) -> str:
+async def _snapshot_row(attribute: str, label: str, keys: int) -> list[str]:
     """Take snapshots of one large attribute while commands modify it, and return the medians."""
     config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
     seconds: list[float] = []
@@ -203,35 +205,35 @@ async def _snapshot_row(attribute: str, label: str, keys: int) -> str:
                 watcher.cancel()
                 seconds.append(time.perf_counter() - started)
                 longest.append(max(stalls) * 1000)
-    return f"| {label} | {median(seconds):.1f} | {median(longest):.0f} | {max(longest):.0f} |"
+    return [label, f"{median(seconds):.1f}", f"{median(longest):.0f}", f"{max(longest):.0f}"]
 
 
 async def snapshot_stalls(keys: int) -> str:
     """Return a table of how long the snapshot of a large `Machine` stalls the event loop."""
     kinds = {"texts": "strings", "accounts": "mutable dataclasses"}
     rows = [await _snapshot_row(attribute, label, keys) for attribute, label in kinds.items()]
-    head = f"| values of {keys:,} keys | snapshot s | longest stall ms, median | worst of 3 |"
-    return "\n".join([head, "|---|--:|--:|--:|", *rows])
+    titles = [f"values of {keys:,} keys", "snapshot s", "longest stall ms, median", "worst of 3"]
+    return table([titles, *rows], labels=1)
 
 
 async def run(seconds: float) -> str:
     """Load each machine for ``seconds``, and return a table of the medians."""
     async with AsyncExitStack() as stack:
-        hand_group, declared_group = (
-            await start_group(stack, ByHand),
-            await start_group(stack, Declared),
-        )
-        by_hand: list[_Turn] = []
-        declared: list[_Turn] = []
-        for _ in range(1 + max(1, round(seconds / _TURN))):
-            by_hand.append(await take_turn(hand_group, lambda key: _Put(key, VALUE)))
-            declared.append(await take_turn(declared_group, lambda key: Declared.put(key, VALUE)))
+        sides: list[tuple[Group[Any, Any, Any], Callable[[str], Any]]] = [
+            (await start_group(stack, ByHand), lambda key: _Put(key, VALUE)),
+            (await start_group(stack, Declared), lambda key: Declared.put(key, VALUE)),
+        ]
+        rounds = 1 + max(1, round(seconds / _TURN))
+        measured = await alternate(sides, lambda side: take_turn(*side), rounds)
     # The first turn is the warm-up.
-    base, other = (_Turn(*map(median, zip(*each[1:], strict=True))) for each in (by_hand, declared))
+    base, other = (_Turn(*map(median, zip(*each[1:], strict=True))) for each in measured)
+    lines = [
+        ["machine", "commands/s", "CPU µs per command"],
+        ["`StateMachine`, by hand", f"{base.rate:,.0f}", f"{base.cpu_microseconds:.1f}"],
+        ["`Machine`", f"{other.rate:,.0f}", f"{other.cpu_microseconds:.1f}"],
+    ]
     return (
-        "| machine | commands/s | CPU µs per command |\n|---|--:|--:|\n"
-        f"| `StateMachine`, by hand | {base.rate:,.0f} | {base.cpu_microseconds:.1f} |\n"
-        f"| `Machine` | {other.rate:,.0f} | {other.cpu_microseconds:.1f} |\n\n"
+        f"{table(lines, labels=1)}\n\n"
         f"`Machine` reaches {other.rate / base.rate:.2f}x the throughput, and "
         f"{base.cpu_microseconds / other.cpu_microseconds:.2f}x the commands per second of CPU time."
     )

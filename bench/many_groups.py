@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.processes import resident_mib
-from bench.report import Report
+from bench.report import Report, table
 
 __all__ = ["Results", "run"]
 
@@ -220,40 +220,66 @@ async def run(
 
 def _tables(storage: str, results: Results) -> str:
     one, many = results.one, results.many
-    return "\n".join(
+    starts = [
+        ["groups", "online after, s", "CPU per node, s", "memory, MiB", "descriptors", "threads"]
+    ]
+    starts += (
         [
-            f"Three nodes on `{storage}`. The time to come online includes a `bootstrap_delay` of 3 s.",
-            "",
-            "| groups | online after, s | CPU per node, s | memory, MiB | descriptors | threads |",
-            "|---:|---:|---:|---:|---:|---:|",
-            *(
-                f"| {each.groups:,} | {each.seconds:.1f} | {each.cpu_seconds:.1f} | "
-                f"{each.resident_mib:.0f} | {each.descriptors:.0f} | {each.threads:.0f} |"
-                for each in results.starts
-            ),
-            "",
-            f"| | one group | {many.groups:,} groups | ratio |",
-            "|---|---:|---:|---:|",
-            f"| idle CPU per node, % of a core | {100 * one.idle_cpu:.2f} | "
-            f"{100 * many.idle_cpu:.2f} | {many.idle_cpu / one.idle_cpu:.1f} |",
-            f"| puts/s, {_OUTSTANDING:,} outstanding in total, over 1 and {many.busy_groups} groups | "
-            f"{one.puts_per_second:,.0f} | {many.puts_per_second:,.0f} | "
-            f"{many.puts_per_second / one.puts_per_second:.2f} |",
-            f"| puts/s, {_SATURATING} outstanding in each of 1 and {many.busy_groups} groups | "
-            f"{one.saturated_puts_per_second:,.0f} | {many.saturated_puts_per_second:,.0f} | "
-            f"{many.saturated_puts_per_second / one.saturated_puts_per_second:.2f} |",
-            f"| seconds to replace a killed leader of 1 and {many.failed_over:,} groups | "
-            f"{one.failover_seconds:.2f} | {many.failover_seconds:.2f} | |",
-            "",
-            f"| leaders of {many.groups:,} groups | most on one node | times its share | "
-            f"within {_SPREAD_SHARE} times after, s |",
-            "|---|---:|---:|---:|",
-            _spread_row("after all are online", many.spread, many.groups),
-            _spread_row("after the killed node has started", many.spread_after_return, many.groups),
+            f"{each.groups:,}",
+            f"{each.seconds:.1f}",
+            f"{each.cpu_seconds:.1f}",
+            f"{each.resident_mib:.0f}",
+            f"{each.descriptors:.0f}",
+            f"{each.threads:.0f}",
         ]
+        for each in results.starts
     )
+    service = [
+        ["", "one group", f"{many.groups:,} groups", "ratio"],
+        [
+            "idle CPU per node, % of a core",
+            f"{100 * one.idle_cpu:.2f}",
+            f"{100 * many.idle_cpu:.2f}",
+            f"{many.idle_cpu / one.idle_cpu:.1f}",
+        ],
+        _rate_row(
+            f"puts/s, {_OUTSTANDING:,} outstanding in total, over 1 and {many.busy_groups} groups",
+            one.puts_per_second,
+            many.puts_per_second,
+        ),
+        _rate_row(
+            f"puts/s, {_SATURATING} outstanding in each of 1 and {many.busy_groups} groups",
+            one.saturated_puts_per_second,
+            many.saturated_puts_per_second,
+        ),
+        [
+            f"seconds to replace a killed leader of 1 and {many.failed_over:,} groups",
+            f"{one.failover_seconds:.2f}",
+            f"{many.failover_seconds:.2f}",
+            "",
+        ],
+    ]
+    leaders = [
+        [
+            f"leaders of {many.groups:,} groups",
+            "most on one node",
+            "times its share",
+            f"within {_SPREAD_SHARE} times after, s",
+        ],
+        _spread_row("after all are online", many.spread, many.groups),
+        _spread_row("after the killed node has started", many.spread_after_return, many.groups),
+    ]
+    setup = (
+        f"Three nodes on `{storage}`. The time to come online includes a `bootstrap_delay` of 3 s."
+    )
+    tables = table(starts, labels=0), table(service, labels=1), table(leaders, labels=1)
+    return "\n\n".join([setup, *tables])
 
 
-def _spread_row(label: str, spread: Spread, groups: int) -> str:
+def _rate_row(label: str, one: float, many: float) -> list[str]:
+    return [label, f"{one:,.0f}", f"{many:,.0f}", f"{many / one:.2f}"]
+
+
+def _spread_row(label: str, spread: Spread, groups: int) -> list[str]:
     seconds = "not reached" if spread.seconds is None else f"{spread.seconds:.0f}"
-    return f"| {label} | {spread.most_led:,} | {3 * spread.most_led / groups:.2f} | {seconds} |"
+    return [label, f"{spread.most_led:,}", f"{3 * spread.most_led / groups:.2f}", seconds]

@@ -15,11 +15,13 @@ from urllib.request import ProxyHandler, build_opener
 
 from playwright.async_api import Page
 
+from bench.alternation import alternate
 from bench.browser import chromium, cpu_seconds, find_chromium
 from bench.groups.compare import Measurement, measure
 from bench.groups.on_mosaik import Mosaik, monitoring_url
 from bench.groups.relay import routes
 from bench.groups.system import Workload
+from bench.report import table
 
 __all__ = ["run"]
 
@@ -32,8 +34,6 @@ _POLL_INTERVAL: Final = 1.0
 
 async def run(storage: str, *, runs: int, seconds: float) -> str:
     """Measure both groups in ``runs`` pairs, and return a table and a description of the setup."""
-    off: list[Measurement] = []
-    on: list[Measurement] = []
     browser_shares: list[float] = []
     async with AsyncExitStack() as stack:
         browser = await stack.enter_async_context(chromium()) if find_chromium() else None
@@ -41,14 +41,14 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
         page = await browser.new_page() if browser else None
         plain = await stack.enter_async_context(_started(Mosaik(storage)))
         watched = await stack.enter_async_context(_started(Mosaik(storage, monitoring=True)))
-        for number in range(runs):
-            # The order alternates, so that a drift of the machine favours neither side.
-            for system in (plain, watched) if number % 2 else (watched, plain):
-                if system is plain:
-                    off.append(await measure(plain, _WORKLOAD, seconds))
-                else:
-                    async with _watching(watched, page, browser_shares):
-                        on.append(await measure(watched, _WORKLOAD, seconds))
+
+        async def take_turn(system: Mosaik) -> Measurement:
+            if system is plain:
+                return await measure(plain, _WORKLOAD, seconds)
+            async with _watching(watched, page, browser_shares):
+                return await measure(watched, _WORKLOAD, seconds)
+
+        off, on = await alternate((plain, watched), take_turn, runs)
         if browser is None:
             dashboard = "Chromium is not installed, so a script made the dashboard's requests."
         else:
@@ -57,18 +57,17 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
                 f"same machine, which used {median(browser_shares):.1%} of a core."
             )
     ratios = [one.sample.rate / other.sample.rate for one, other in zip(on, off, strict=True)]
-    return "\n".join(
-        [
-            f"| {storage}, {_WORKLOAD.outstanding} puts in flight | puts/s | p99 ms "
-            "| members' CPU µs per put | ratio |",
-            "|---|--:|--:|--:|--:|",
-            _row("without the monitoring endpoint", off, 1.0),
-            _row("scraped, with a dashboard open", on, median(ratios)),
-            "",
-            f"The ratio is the median of {runs} pairs of runs, which ranged from {min(ratios):.2f} "
-            f"to {max(ratios):.2f}. Each node was scraped every {_SCRAPE_INTERVAL:g} s. {dashboard}",
-        ]
+    title = f"{storage}, {_WORKLOAD.outstanding} puts in flight"
+    lines = [
+        [title, "puts/s", "p99 ms", "members' CPU µs per put", "ratio"],
+        _row("without the monitoring endpoint", off, 1.0),
+        _row("scraped, with a dashboard open", on, median(ratios)),
+    ]
+    note = (
+        f"The ratio is the median of {runs} pairs of runs, which ranged from {min(ratios):.2f} "
+        f"to {max(ratios):.2f}. Each node was scraped every {_SCRAPE_INTERVAL:g} s. {dashboard}"
     )
+    return "\n\n".join([table(lines, labels=1), note])
 
 
 @asynccontextmanager
@@ -126,8 +125,8 @@ async def _fetching(urls: Sequence[str], interval: float) -> AsyncGenerator[None
         task.cancel()
 
 
-def _row(name: str, runs: Sequence[Measurement], ratio: float) -> str:
+def _row(name: str, runs: Sequence[Measurement], ratio: float) -> list[str]:
     rate = median(each.sample.rate for each in runs)
     p99 = median(each.sample.p99 for each in runs)
     cpu = median(1e6 * each.members_cpu / each.sample.completed for each in runs)
-    return f"| {name} | {rate:,.0f} | {p99:.1f} | {cpu:.1f} | {ratio:.3f} |"
+    return [name, f"{rate:,.0f}", f"{p99:.1f}", f"{cpu:.1f}", f"{ratio:.3f}"]

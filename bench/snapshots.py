@@ -21,13 +21,14 @@ from typing import Any, Final, NamedTuple
 from bench.groups.mosaik_client import NETWORK
 from bench.load import KEYS, VALUE
 from bench.processes import run_client
+from bench.report import table
 from bench.snapshot_member import Join, LongestStall, WatchedMap, peak_memory
 from mosaik import Group, Network, SnapshotPolicy
 from mosaik.groups import Observer
 from mosaik.machines import Map
 from mosaik.testing import Cluster
 
-__all__ = ["MIB", "Growth", "join_under_load", "measure", "table"]
+__all__ = ["MIB", "Growth", "growth_table", "join_under_load", "measure"]
 
 MIB: Final = 1024 * 1024
 PHASES: Final = 5
@@ -190,19 +191,32 @@ async def join_under_load(storage: str, keys: int) -> str:
     )
 
 
-def table(runs: Sequence[Growth]) -> str:
+def growth_table(runs: Sequence[Growth]) -> str:
     """Return the checkpoints as a Markdown table."""
-    header = (
-        "| store | snapshots | puts | puts/s | disk MiB | peak disk MiB | peak memory MiB | restart s "
-        "| new member s | new member MiB |"
-    )
+    titles = [
+        "store",
+        "snapshots",
+        "puts",
+        "puts/s",
+        "disk MiB",
+        "peak disk MiB",
+        "peak memory MiB",
+        "restart s",
+        "new member s",
+        "new member MiB",
+    ]
     rows = [_row(run, checkpoint) for run in runs for checkpoint in run.checkpoints]
-    return "\n".join([header, "|---|---" + "|--:" * 8 + "|", *rows])
+    return table([titles, *rows], labels=2)
 
 
-def _row(run: Growth, at: Checkpoint) -> str:
-    return (
-        f"| {run.storage} | {_on_off(run.snapshots)} | {at.puts:,} | {at.rate:,.0f} | {at.disk / MIB:.0f} "
-        f"| {at.peak_disk / MIB:.0f} | {at.peak_memory / MIB:.0f} | {at.restart:.2f} | {at.join:.2f} "
-        f"| {at.join_memory / MIB:.0f} |"
-    )
+def _row(run: Growth, at: Checkpoint) -> list[str]:
+    return [
+        run.storage,
+        _on_off(run.snapshots),
+        f"{at.puts:,}",
+        f"{at.rate:,.0f}",
+        *(f"{size / MIB:.0f}" for size in (at.disk, at.peak_disk, at.peak_memory)),
+        f"{at.restart:.2f}",
+        f"{at.join:.2f}",
+        f"{at.join_memory / MIB:.0f}",
+    ]

@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bench.alternation import alternate
 from bench.applications import compare as applications
 from bench.applications.bank import ACCOUNTS, OPENING_BALANCE, WORKLOADS, AuditFailed, Books, audit
 from bench.applications.systems import SYSTEMS
@@ -27,6 +28,12 @@ from bench.load import ClosedLoop, Sample
 from bench.processes import ClientFailed, NotRun
 from bench.report import ROOT, Report
 from tests.platforms import needs_linux
+
+
+async def test_alternate_reverses_every_other_round_and_keeps_results_with_their_side() -> None:
+    take_turn = AsyncMock(side_effect=range(9))
+    assert await alternate("abc", take_turn, 3) == [[0, 5, 6], [1, 4, 7], [2, 3, 8]]
+    assert "".join(each.args[0] for each in take_turn.await_args_list) == "abccbaabc"
 
 
 def test_report_of_tables_converts_numbers_and_keeps_text() -> None:
@@ -135,7 +142,7 @@ async def test_applications_report_lost_row_failed_turn_and_missing_system(
 ) -> None:
     slow, fast = (("", [applications.Figures(rate, 1, 1, 1, 1)]) for rate in (10, 20))
     missing = NotRun("install it")
-    outcomes = [AuditFailed("wrong"), fast, missing, slow, fast, missing]
+    outcomes = [AuditFailed("wrong"), fast, missing, missing, fast, slow]
     monkeypatch.setattr(applications, "_take_turn", AsyncMock(side_effect=outcomes))
     names = ["mosaik", "postgres", "etcd"]
     text = application_tables(await applications.run(names, WORKLOADS[:1], turns=2, seconds=1))
@@ -180,6 +187,15 @@ def test_storage_part_runs_without_the_modules_of_the_other_parts() -> None:
     imported = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
     own = {name for name in imported if name.startswith("bench.")}
     assert own == {"bench.report", "bench.load", "bench.groups", "bench.groups.system"}
+
+
+@pytest.mark.slow
+def test_options_of_one_part_are_parsed_without_the_modules_of_other_parts() -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "bench", "--only", "indexes", "--help"]
+    done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
+    assert "bench.report" in done.stderr
+    assert "bench.applications" not in done.stderr
+    assert "bench.groups.rows" not in done.stderr
 
 
 @needs_linux("/proc")

@@ -14,7 +14,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from itertools import chain, product
+from itertools import chain
 from math import inf
 from pathlib import Path
 from statistics import median
@@ -25,6 +25,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, astuple
 
+from bench.alternation import in_turns
 from bench.applications.bank import PROCESSES, AuditFailed, Books, Workload, audit
 from bench.applications.systems import SYSTEMS, Deployment, System
 from bench.commits import wrapper_of
@@ -80,7 +81,7 @@ async def run(
     """Give each of these `SYSTEMS` some turns, in which each workload is measured for ``seconds``."""
     results = Results()
     measured: defaultdict[Workload, dict[str, list[Figures]]] = defaultdict(dict)
-    for turn, name in product(range(1, turns + 1), names):
+    for turn, name in in_turns(names, turns):
         _show(f"turn {turn}/{turns}, {name}, calls/s:", end="")
         system = SYSTEMS[name]
         own = [it for it in workloads if system.has_synchronous_client or not it.is_synchronous]

@@ -9,14 +9,14 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
 
+from bench.alternation import in_turns
 from bench.commits import install, wrapper_of
 from bench.processes import NotRun, resident_mib
-from bench.report import ROOT
+from bench.report import ROOT, table
 from mosaik import GroupKey
 from mosaik.testing import Process, free_ports
 
@@ -44,19 +44,19 @@ async def run(storage: str, *, commit: str, runs: int) -> str:
             sources = (install(Path(name), commit), ROOT)
         except NotRun as reason:
             return f"Not run: {reason}"
-        for _, side in product(range(runs), (0, 1)):
+        for _, side in in_turns((0, 1), runs):
             with tempfile.TemporaryDirectory(dir=name) as directory:
                 version = _Version(wrapper_of(sources[side]), storage, Path(directory))
                 GroupKey.generate().write_file(version.directory / "group.key")
                 for what, figure in (await _records(version)).items():
                     figures[what][side].append(figure)
                     print(f"{(commit, 'now')[side]}: {what}: {figure:,.2f}", file=sys.stderr)
-    lines = [f"| {storage} | commit {commit} | now | ratio |", "|---|--:|--:|--:|"]
+    lines = [[storage, f"commit {commit}", "now", "ratio"]]
     for what, sides in figures.items():
         before, now = map(median, sides)
         places = 2 if before < 20 else 0
-        lines.append(f"| {what} | {before:,.{places}f} | {now:,.{places}f} | {now / before:.3g} |")
-    return "\n".join(lines)
+        lines.append([what, f"{before:,.{places}f}", f"{now:,.{places}f}", f"{now / before:.3g}"])
+    return table(lines, labels=1)
 
 
 @asynccontextmanager

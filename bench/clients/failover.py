@@ -13,6 +13,7 @@ from typing import Final
 
 from bench.clients.processes import key_value_group, workers
 from bench.processes import cpu_seconds
+from bench.report import table
 from mosaik.testing import Cluster
 
 __all__ = ["run"]
@@ -42,10 +43,10 @@ async def run(directory: Path, storage: str, *, processes: int, runs: int) -> st
         f"seconds from the leader's death until {clients} have made a call": outages,
         "ms of the members' CPU for a new client's first result": costs,
     }
-    lines = [f"| `{storage}` | median | least | most |", "|---|--:|--:|--:|"]
+    lines = [[f"`{storage}`", "median", "least", "most"]]
     for title, values in rows.items():
-        lines.append(f"| {title} | {median(values):.2f} | {min(values):.2f} | {max(values):.2f} |")
-    return "\n".join([*lines, "", f"Leases lost: {lost}."])
+        lines.append([title, f"{median(values):.2f}", f"{min(values):.2f}", f"{max(values):.2f}"])
+    return "\n\n".join([table(lines, labels=1), f"Leases lost: {lost}."])
 
 
 def _config(cluster: Cluster, number: int) -> str:

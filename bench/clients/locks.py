@@ -7,16 +7,18 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 from importlib.metadata import version
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 from statistics import median
 from typing import Final
 
 import mosaik
+from bench.alternation import in_turns
 from bench.clients.processes import key_value_group, leader_config, workers
 from bench.groups.on_etcd import Etcd
 from bench.groups.relay import direct_routes
 from bench.processes import NotRun
+from bench.report import table
 from mosaik.testing.processes.process import Process
 
 __all__ = ["run"]
@@ -42,28 +44,22 @@ async def run(directory: Path, storage: str, *, runs: int, seconds: float) -> st
             key_value_group(directory / "locks", storage) as cluster,
             workers(directory, max(CONTENDERS)) as processes,
         ):
-            for count in CONTENDERS * runs:
-                for lock in names:
-                    if lock == "mosaik":
-                        target = await leader_config(cluster)
-                    else:
-                        target = f"http://{etcd.addresses[await etcd.leader()]}"
-                    rates[count, lock].append(
-                        await _measure(processes[:count], lock, target, seconds)
-                    )
+            for _, (count, lock) in in_turns([*product(CONTENDERS, names)], runs):
+                if lock == "mosaik":
+                    target = await leader_config(cluster)
+                else:
+                    target = f"http://{etcd.addresses[await etcd.leader()]}"
+                rates[count, lock].append(await _measure(processes[:count], lock, target, seconds))
     except NotRun as reason:
         return f"Lock handoffs: not run: {reason}"
     finally:
         await etcd.stop()
-    lines = [
-        "| lock | processes | handoffs/s (median, range) | of etcd's best |",
-        "|---|--:|--:|--:|",
-    ]
+    lines = [["lock", "processes", "handoffs/s (median, range)", "of etcd's best"]]
     for (count, lock), samples in rates.items():
         best = max(median(rates[count, each]) for each in names if each != "mosaik")
         rate = f"{median(samples):,.0f} ({min(samples):,.0f}-{max(samples):,.0f})"
-        lines.append(f"| {names[lock]} | {count} | {rate} | {median(samples) / best:.2f} |")
-    return "\n".join(lines)
+        lines.append([names[lock], str(count), rate, f"{median(samples) / best:.2f}"])
+    return table(lines, labels=1)
 
 
 async def _measure(processes: Sequence[Process], lock: str, target: str, seconds: float) -> float:

@@ -7,8 +7,10 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from bench.alternation import alternate
 from bench.clients.processes import key_value_group, leader_config, workers
 from bench.load import VALUE
+from bench.report import table
 from bench.snapshot_member import peak_memory
 from bench.snapshots import MIB
 from mosaik.coordination import KV
@@ -29,19 +31,13 @@ async def run(directory: Path, storage: str, *, keys: int, runs: int) -> str:
         key_value_group(directory / "full", storage) as full,
     ):
         await _fill(full, keys)
-        pairs = [(await _measure(empty), await _measure(full)) for _ in range(runs)]
-    times = [median(pair[side][0] for pair in pairs) * 1000 for side in (0, 1)]
-    sizes = [median(pair[side][1] for pair in pairs) / MIB for side in (0, 1)]
-    return "\n".join(
-        [
-            f"| a new client | empty group | {keys:,} keys | ratio |",
-            "|---|--:|--:|--:|",
-            *(
-                f"| {name} | {small:.1f} | {large:.1f} | {large / small:.2f} |"
-                for name, (small, large) in (("first result ms", times), ("peak memory MiB", sizes))
-            ),
-        ]
-    )
+        sides = await alternate((empty, full), _measure, runs)
+    times = [median(seconds for seconds, _ in side) * 1000 for side in sides]
+    sizes = [median(size for _, size in side) / MIB for side in sides]
+    lines = [["a new client", "empty group", f"{keys:,} keys", "ratio"]]
+    for name, (small, large) in ("first result ms", times), ("peak memory MiB", sizes):
+        lines.append([name, f"{small:.1f}", f"{large:.1f}", f"{large / small:.2f}"])
+    return table(lines, labels=1)
 
 
 def _key(number: int) -> str:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from bench.alternation import in_turns
 from bench.groups.client import WARM_UP
 from bench.groups.relay import routes
 from bench.groups.system import System, Target, Workload
@@ -23,14 +24,14 @@ from bench.processes import ClientFailed, NotRun, cpu_seconds, open_client, resi
 __all__ = [
     "Comparison",
     "Failure",
-    "Result",
     "Measurement",
+    "Result",
     "client_of",
     "compare",
     "measure",
-    "summarize",
     "running",
     "settle",
+    "summarize",
 ]
 
 _CLIENT = "bench.groups.client"
@@ -124,7 +125,7 @@ async def compare(
         measured[workload, system.name].append(result)
         return f"{workload}: {result.sample.rate:,.0f}/s"
 
-    for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
+    for number, system in in_turns(systems, runs):
         steps: list[Workload | None] = [*workloads, None] if kill else [*workloads]
         while steps and system.name not in comparison.not_run:
             try:

@@ -17,6 +17,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from bench.alternation import in_turns
 from bench.groups.client import WARM_UP
 from bench.groups.compare import Measurement
 from bench.groups.mosaik_client import connect
@@ -25,6 +26,7 @@ from bench.groups.relay import direct_routes
 from bench.groups.system import Workload
 from bench.load import ClosedLoop
 from bench.processes import cpu_seconds, run_client
+from bench.report import table
 from mosaik.transport.address import HostPort
 from mosaik.transport.tls import STRANGER_BURST
 
@@ -42,10 +44,7 @@ _MARGIN: Final = 60.0
 async def run(storage: str, *, runs: int, seconds: float) -> str:
     """Measure one group with and without the flood in ``runs`` pairs, and return a table."""
     system = Mosaik(storage)
-    lines = [
-        f"| {storage} | flood | puts/s | p50 ms | p99 ms | members' CPU µs per put |",
-        "|---|---|--:|--:|--:|--:|",
-    ]
+    lines = [[storage, "flood", "puts/s", "p50 ms", "p99 ms", "members' CPU µs per put"]]
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
         try:
             await system.start(Path(directory), direct_routes())
@@ -53,17 +52,17 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
             for workload in _WORKLOADS:
                 quiet: list[Measurement] = []
                 flooded: list[Measurement] = []
-                for _ in range(runs):
-                    quiet.append(await _measure(system, workload, seconds))
-                    flooded.append(await _measure_flooded(system, workload, seconds))
+                sides = (_measure, quiet), (_measure_flooded, flooded)
+                for _, (measure, results) in in_turns(sides, runs):
+                    results.append(await measure(system, workload, seconds))
                 before, during = _medians(quiet), _medians(flooded)
                 ratios = [one / other for one, other in zip(during, before, strict=True)]
                 for name, values in (("no", before), ("yes", during), ("ratio", ratios)):
-                    cells = " | ".join(f"{value:,.2f}" for value in values)
-                    lines.append(f"| {workload.outstanding} in flight | {name} | {cells} |")
+                    cells = (f"{value:,.2f}" for value in values)
+                    lines.append([f"{workload.outstanding} in flight", name, *cells])
         finally:
             await system.stop()
-    return "\n".join(lines)
+    return table(lines, labels=2)
 
 
 async def _measure(system: Mosaik, workload: Workload, seconds: float) -> Measurement:

@@ -10,14 +10,13 @@ from bench.groups.compare import Comparison, Result
 from bench.groups.rows import ROWS
 from bench.groups.system import Workload
 from bench.groups.turns import Turns
+from bench.report import table
 
 __all__ = ["describe", "tables", "turn_tables"]
 
 _OPERATIONS = {"put": "Puts", "get": "Linearizable reads"}
-_HEAD = (
-    "| system | per second (median, range) | of etcd | p50 ms | of etcd | p99 ms | "
-    "members' CPU µs | client's CPU µs | member MiB |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|"
-)
+_TITLES = ("system", "per second (median, range)", "of etcd", "p50 ms", "of etcd", "p99 ms")
+_RESOURCES = ("members' CPU µs", "client's CPU µs", "member MiB")
 
 
 def describe(workload: Workload) -> str:
@@ -35,14 +34,14 @@ def tables(comparison: Comparison) -> str:
         results = list(group)
         etcd = next((each for each in results if each.system.startswith("etcd")), None)
         rows = [_row(each, etcd) for each in results]
-        parts += [f"**{describe(workload)}**", "\n".join([_HEAD, *rows])]
+        parts += [f"**{describe(workload)}**", table([[*_TITLES, *_RESOURCES], *rows], labels=1)]
     if comparison.failovers:
         rows = [
-            f"| {name} | {median(times):.2f} ({min(times):.2f}-{max(times):.2f}) |"
+            [name, f"{median(times):.2f} ({min(times):.2f}-{max(times):.2f})"]
             for name, times in comparison.failovers.items()
         ]
-        head = "| system | seconds to the next write (median, range) |\n|---|--:|"
-        parts += ["**Failover**", "\n".join([head, *rows])]
+        titles = ["system", "seconds to the next write (median, range)"]
+        parts += ["**Failover**", table([titles, *rows], labels=1)]
     failures = [
         f"- {each.system}. {describe(each.workload) if each.workload else 'Failover'}: "
         f"`{each.error}` in {count} of its runs."
@@ -56,27 +55,29 @@ def tables(comparison: Comparison) -> str:
 def turn_tables(turns: Turns) -> str:
     """Return a table of this tree's ratios, one of every system's figures, and what went wrong."""
     rivals = {role: row.results[role].system for row in turns.rows.values() for role in row.ratios}
-    ratios = [
-        "| row | workload | per second |"
-        + "".join(f" of {it} (range) |" for it in rivals.values()),
-        "|---|---|--:|" + "--:|" * len(rivals),
-    ]
-    figures = [
-        "| row | system | per second | p50 ms | p99 ms | members' CPU µs | client's CPU µs | member MiB |",
-        "|---|---|--:|--:|--:|--:|--:|--:|",
-    ]
+    ratios = [["row", "workload", "per second", *(f"of {it} (range)" for it in rivals.values())]]
+    figures = [["row", "system", "per second", "p50 ms", "p99 ms", *_RESOURCES]]
     for name, row in turns.rows.items():
         cells = [f"`{name}`", ROWS[name].title, f"{row.results['mosaik'].rate:,.0f}"]
         cells += (
-            f"{it.median:.2f} ({it.lowest:.2f}-{it.highest:.2f})" for it in row.ratios.values()
+            f"{it.median:.2f} ({it.lowest:.2f}-{it.highest:.2f})" if it else ""
+            for it in map(row.ratios.get, rivals)
         )
-        ratios.append(f"| {' | '.join(cells)} |")
+        ratios.append(cells)
         figures += (
-            f"| `{name}` | {it.system} | {it.rate:,.0f} | {it.p50_ms:.2f} | {it.p99_ms:.2f} "
-            f"| {it.members_cpu_us:,.1f} | {it.client_cpu_us:,.1f} | {it.resident_mib:,.0f} |"
+            [
+                f"`{name}`",
+                it.system,
+                f"{it.rate:,.0f}",
+                f"{it.p50_ms:.2f}",
+                f"{it.p99_ms:.2f}",
+                f"{it.members_cpu_us:,.1f}",
+                f"{it.client_cpu_us:,.1f}",
+                f"{it.resident_mib:,.0f}",
+            ]
             for it in row.results.values()
         )
-    parts = ["\n".join(ratios), "\n".join(figures)]
+    parts = [table(ratios, labels=2), table(figures, labels=2)]
     if of_etcd := [row.ratios["etcd"].median for row in turns.against_etcd().values()]:
         parts.insert(
             1,
@@ -88,9 +89,9 @@ def turn_tables(turns: Turns) -> str:
     return "\n\n".join(parts)
 
 
-def _row(result: Result, etcd: Result | None) -> str:
+def _row(result: Result, etcd: Result | None) -> list[str]:
     failed = f", {result.failed} failed" if result.failed else ""
-    cells = (
+    return [
         result.system,
         f"{result.rate:,.0f} ({min(result.rates):,.0f}-{max(result.rates):,.0f}){failed}",
         f"{result.rate / etcd.rate:.2f}" if etcd else "",
@@ -100,5 +101,4 @@ def _row(result: Result, etcd: Result | None) -> str:
         f"{result.members_cpu_us:,.0f}",
         f"{result.client_cpu_us:,.0f}",
         f"{result.resident_mib:,.0f}",
-    )
-    return f"| {' | '.join(cells)} |"
+    ]

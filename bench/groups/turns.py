@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from bench.alternation import in_turns
 from bench.commits import install, wrapper_of
 from bench.groups.compare import Measurement, Result, client_of, running, summarize
 from bench.groups.on_etcd import Etcd
@@ -155,12 +156,11 @@ async def _alternate(
             (role, await stack.enter_async_context(client_of(system, workload)))
             for role, system in systems.items()
         ]
-        for length in [min(seconds, _WARM_UP), *[seconds] * turns]:
-            for role, take_turn in clients:
-                measured[role].append(await take_turn(length, 0.0))
-                if failed := measured[role][-1].sample.failed:
-                    raise ClientFailed(f"{failed} replies of {role} were errors or wrong")
-            clients.reverse()
+        for number, (role, take_turn) in in_turns(clients, 1 + turns):
+            length = min(seconds, _WARM_UP) if number == 1 else seconds
+            measured[role].append(await take_turn(length, 0.0))
+            if failed := measured[role][-1].sample.failed:
+                raise ClientFailed(f"{failed} replies of {role} were errors or wrong")
     if leaders != [await each.leader() for each in systems.values()]:
         raise ClientFailed("a system elected another leader")
     results = {

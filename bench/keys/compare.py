@@ -10,7 +10,7 @@ from pathlib import Path
 from bench.commits import install, wrapper_of
 from bench.keys.member import IN_FLIGHT
 from bench.processes import NotRun
-from bench.report import ROOT
+from bench.report import ROOT, table
 
 __all__ = ["measure", "run"]
 
@@ -24,14 +24,9 @@ def run(storage: str, *, keys: int, commit: str | None) -> str:
             return f"Not run: {reason}"
         sources = {**earlier, "now": ROOT}
         columns = [measure(storage, keys, wrapper_of(each)) for each in sources.values()]
-    lines = [
-        f"| {storage}, {keys:,} keys | {' | '.join(sources)} |",
-        "|---|" + "--:|" * len(sources),
-    ]
-    for what in columns[0]:
-        cells = " | ".join(f"{each[what]:,.1f}" for each in columns)
-        lines.append(f"| {what} | {cells} |")
-    return "\n".join(lines)
+    lines = [[f"{storage}, {keys:,} keys", *sources]]
+    lines += ([what, *(f"{each[what]:,.1f}" for each in columns)] for what in columns[0])
+    return table(lines, labels=1)
 
 
 def measure(storage: str, keys: int, wrapper: Sequence[str] = ()) -> dict[str, float]:

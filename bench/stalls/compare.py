@@ -9,6 +9,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from bench.report import table
 from bench.stalls.batches import catch_up, cluster_of_three, propose_alone, propose_to
 from bench.stalls.loopwatch import Stall, worst
 from bench.stalls.replay import cluster_of_one, prepare, replay
@@ -34,16 +35,11 @@ async def run(stores: Sequence[str], *, runs: int, entries: int) -> str:
     }
     if can_trace():
         rows["64 callers, and each sync takes 200 ms"] = _slow_syncs
-    lines = [
-        f"The longest stall in ms: the best and the median of {runs} runs.",
-        "",
-        f"| work | {' | '.join(stores)} |",
-        f"|---|{'--:|' * len(stores)}",
-    ]
+    lines = [["work", *stores]]
     for title, work in rows.items():
-        cells = [await _cell(work, store, runs) for store in stores]
-        lines.append(f"| {title} | {' | '.join(cells)} |")
-    return "\n".join(lines)
+        lines.append([title, *[await _cell(work, store, runs) for store in stores]])
+    method = f"The longest stall in ms: the best and the median of {runs} runs."
+    return "\n\n".join([method, table(lines, labels=1)])
 
 
 async def _cell(work: _Work, store: str, runs: int) -> str:

@@ -12,7 +12,9 @@ from typing import Final
 
 import msgspec
 
+from bench.alternation import in_turns
 from bench.processes import ClientFailed, resident_mib
+from bench.report import table
 from bench.streams.worker import Result
 from mosaik.testing import free_ports
 
@@ -92,47 +94,49 @@ async def _rivals(items: int, runs: int) -> str:
     systems = [name for name in SYSTEMS if name != "nats" or _nats_server()]
     loaded: dict[str, list[Result]] = {name: [] for name in systems}
     single: dict[str, list[Result]] = {name: [] for name in systems}
-    for _ in range(runs):
-        for name in systems:
-            loaded[name].append((await _measure(name, items))[1])
-            single[name].append((await _measure(name, max(items // 500, 10), PAUSE))[1])
+    for _, name in in_turns(systems, runs):
+        loaded[name].append((await _measure(name, items))[1])
+        single[name].append((await _measure(name, max(items // 500, 10), PAUSE))[1])
     rates = {name: median(it.rate for it in loaded[name]) for name in systems}
     lines = [
-        f"| {SYSTEMS[name]} | {rates[name]:,.0f} | {rates['mosaik'] / rates[name]:.2f} | "
-        f"{median(it.median for it in single[name]) * 1e6:,.0f} | "
-        f"{median(it.p99 for it in single[name]) * 1e6:,.0f} |"
+        [
+            SYSTEMS[name],
+            f"{rates[name]:,.0f}",
+            f"{rates['mosaik'] / rates[name]:.2f}",
+            f"{median(it.median for it in single[name]) * 1e6:,.0f}",
+            f"{median(it.p99 for it in single[name]) * 1e6:,.0f}",
+        ]
         for name in systems
     ]
-    titles = "| System | Items/s | mosaik's ratio | One item: p50 (µs) | p99 (µs) |"
-    missing = (
-        [] if "nats" in systems else ["", "NATS was not measured: nats-server is not installed."]
-    )
-    return "\n".join([titles, "|---|---:|---:|---:|---:|", *lines, *missing])
+    titles = ["System", "Items/s", "mosaik's ratio", "One item: p50 (µs)", "p99 (µs)"]
+    missing = [] if "nats" in systems else ["NATS was not measured: nats-server is not installed."]
+    return "\n\n".join([table([titles, *lines], labels=1), *missing])
 
 
 async def _fan_out(items: int) -> str:
     results = {count: (await _measure("mosaik", items, consumers=count))[0] for count in (1, 8)}
     lines = [
-        f"| {count} | {it.cpu / items * 1e6:.2f} | {it.cpu / results[1].cpu:.2f} | "
-        f"{it.longest_stall * 1000:.0f} |"
+        [
+            str(count),
+            f"{it.cpu / items * 1e6:.2f}",
+            f"{it.cpu / results[1].cpu:.2f}",
+            f"{it.longest_stall * 1000:.0f}",
+        ]
         for count, it in results.items()
     ]
-    titles = "| Consumers | Producer's CPU per item (µs) | Ratio | Its loop's longest stall (ms) |"
-    return "\n".join([titles, "|---:|---:|---:|---:|", *lines])
+    titles = ["Consumers", "Producer's CPU per item (µs)", "Ratio", "Its loop's longest stall (ms)"]
+    return table([titles, *lines], labels=0)
 
 
 async def _memory(items: int) -> str:
-    lines = [
-        "| Items sent to an idle consumer | Producer (MiB) | Consumer (MiB) |",
-        "|---:|---:|---:|",
-    ]
+    lines = [["Items sent to an idle consumer", "Producer (MiB)", "Consumer (MiB)"]]
     async with _workers("mosaik", ["lossy", "idle"], items // 10) as (producer, consumer):
         for tenth in range(1, 11):
             await _results(producer)
             if tenth in (1, 5, 10):
-                sizes = " | ".join(f"{resident_mib(it.pid):.1f}" for it in (producer, consumer))
-                lines.append(f"| {items // 10 * tenth:,} | {sizes} |")
-    return "\n".join(lines)
+                sizes = (f"{resident_mib(it.pid):.1f}" for it in (producer, consumer))
+                lines.append([f"{items // 10 * tenth:,}", *sizes])
+    return table(lines, labels=0)
 
 
 async def run(items: int, runs: int) -> str:

@@ -13,7 +13,9 @@ from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+from bench.alternation import in_turns
 from bench.processes import NotRun, cpu_seconds
+from bench.report import table
 from bench.tasks import computing, on_dbos, on_mosaik, waiting
 from bench.tasks.machine import KINDS
 from bench.tasks.starts import listening
@@ -88,17 +90,22 @@ def _table(results: Mapping[str, Sequence[_Result]]) -> str:
     }
     rival = max((it.rate for name, it in medians.items() if name.startswith("DBOS")), default=0.0)
     lines = [
-        "| System | Tasks/s | Ratio to the faster DBOS | CPU per task (ms) | Of that, leader or worker "
-        "| Commit to start (ms) | Call to start (ms) |",
-        "|---|--:|--:|--:|--:|--:|--:|",
+        [
+            "System",
+            "Tasks/s",
+            "Ratio to the faster DBOS",
+            "CPU per task (ms)",
+            "Of that, leader or worker",
+            "Commit to start (ms)",
+            "Call to start (ms)",
+        ]
     ]
     for name, it in medians.items():
         ratio = f"{it.rate / rival:.1f}" if rival else "not run"
-        lines.append(
-            f"| {name} | {it.rate:,.0f} | {ratio} | {it.cpu * 1000:.2f} | {it.worker_cpu * 1000:.2f} "
-            f"| {it.since_acknowledgement * 1000:.1f} | {it.since_call * 1000:.1f} |"
-        )
-    return "\n".join(lines)
+        cpu = f"{it.cpu * 1000:.2f}", f"{it.worker_cpu * 1000:.2f}"
+        delays = f"{it.since_acknowledgement * 1000:.1f}", f"{it.since_call * 1000:.1f}"
+        lines.append([name, f"{it.rate:,.0f}", ratio, *cpu, *delays])
+    return table(lines, labels=1)
 
 
 async def run(
@@ -117,16 +124,17 @@ async def run(
     results: dict[str, list[_Result]] = {}
     notes: set[str] = set()
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
-        for name, row in [*rows.items()] * runs:
+        for _, (name, row) in in_turns([*rows.items()], runs):
             try:
                 async with row.running(Path(tempfile.mkdtemp(dir=directory))) as system:
                     results.setdefault(name, []).append(await _measure(system, row.period, seconds))
             except NotRun as reason:
                 notes.add(f"DBOS was not run: {reason}.")
         delays = await on_mosaik.reruns(Path(directory), storage, _KILLS)
-        writes = await computing.table(Path(tempfile.mkdtemp(dir=directory)), storage)
-    kills = (
-        "| Leaders killed | Kill to rerun: median (ms) | Longest (ms) |\n|--:|--:|--:|\n"
-        f"| {len(delays)} | {median(delays) * 1000:,.0f} | {max(delays) * 1000:,.0f} |"
-    )
+        writes = await computing.run(Path(tempfile.mkdtemp(dir=directory)), storage)
+    reruns = [
+        ["Leaders killed", "Kill to rerun: median (ms)", "Longest (ms)"],
+        [str(len(delays)), f"{median(delays) * 1000:,.0f}", f"{max(delays) * 1000:,.0f}"],
+    ]
+    kills = table(reruns, labels=0)
     return "\n\n".join([_table(results), *sorted(notes), kills, await waiting.run(seconds), writes])

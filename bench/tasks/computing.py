@@ -6,6 +6,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+from bench.report import table
 from mosaik import Client, Machine, Operator, TaskRun, command, task
 from mosaik.machines import Command
 from mosaik.testing import Cluster
@@ -70,12 +71,17 @@ async def _term(cluster: Cluster) -> int:
         return (await operator.status()).term
 
 
-async def table(directory: Path, storage: str) -> str:
+async def run(directory: Path, storage: str) -> str:
     """Measure three members with default settings."""
     lines = [
-        f"| {_TASKS} computing tasks | Idle write (ms) | Median beside them (ms) | Ratio | Longest (ms) "
-        "| Elections |",
-        "|---|--:|--:|--:|--:|--:|",
+        [
+            f"{_TASKS} computing tasks",
+            "Idle write (ms)",
+            "Median beside them (ms)",
+            "Ratio",
+            "Longest (ms)",
+            "Elections",
+        ]
     ]
     async with Cluster(directory, storage=storage, machine=f"{__name__}:Reports") as cluster:
         await cluster.wait_online()
@@ -86,7 +92,13 @@ async def table(directory: Path, storage: str) -> str:
                 await client.execute(Reports.publish(process=process))
                 busy = await _write(client, 1)
                 lines.append(
-                    f"| {title} | {idle:.1f} | {median(busy):,.1f} | {median(busy) / idle:.1f} "
-                    f"| {max(busy):,.0f} | {await _term(cluster) - term} |"
+                    [
+                        title,
+                        f"{idle:.1f}",
+                        f"{median(busy):,.1f}",
+                        f"{median(busy) / idle:.1f}",
+                        f"{max(busy):,.0f}",
+                        str(await _term(cluster) - term),
+                    ]
                 )
-    return "\n".join(lines)
+    return table(lines, labels=1)

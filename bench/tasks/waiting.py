@@ -4,6 +4,7 @@ import time
 from statistics import median
 from typing import Any, Final
 
+from bench.report import table
 from mosaik import Machine, TaskRun, command, task
 from mosaik.testing import MemoryGroup
 
@@ -43,7 +44,8 @@ async def run(seconds: float) -> str:
         while not turns or time.monotonic() < end:
             turns.append((await _microseconds(plain), await _microseconds(scheduled)))
     alone, beside = (median(each) for each in zip(*turns, strict=True))
-    return (
-        "| Periodic tasks that wait | CPU per command (µs) | Beside none (µs) | Ratio |\n"
-        f"|--:|--:|--:|--:|\n| {_TASKS} | {beside:.0f} | {alone:.0f} | {beside / alone:.2f} |"
-    )
+    lines = [
+        ["Periodic tasks that wait", "CPU per command (µs)", "Beside none (µs)", "Ratio"],
+        [str(_TASKS), f"{beside:.0f}", f"{alone:.0f}", f"{beside / alone:.2f}"],
+    ]
+    return table(lines, labels=0)
