@@ -32,6 +32,22 @@ from tests.run import ROOT, SIMULATIONS
 from tests.support.members import Members
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
+# These modules assert on behalf of tests, so their failures should show the values too.
+pytest.register_assert_rewrite(
+    "tests.cli.node.host.guide",
+    "tests.cli.project",
+    "tests.consensus.state.clocks",
+    "tests.groups.upgrades.rollout",
+    "tests.machines.key_value_calls",
+    "tests.machines.machine.tasks.leader_log",
+    "tests.processes.support.operating",
+    "tests.replica.log.rollbacks",
+    "tests.replica.log.sites",
+    "tests.replica.troubles",
+    "tests.storage.framework.forking",
+    "tests.storage.framework.stored_log",
+)
+
 #: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
 #: backend. The other rules of each family stay in ``make test``.
 SLOW_RULES: Final = frozenset(

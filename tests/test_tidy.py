@@ -150,3 +150,50 @@ def test_library_has_no_import_cycle() -> None:
     graph = grimp.build_graph("mosaik", cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     TopologicalSorter(imports).prepare()  # raises CycleError with the cycle
+
+
+def imported_test_modules(source: str) -> set[str]:
+    """Return the test modules that code imports, or names in a string for something else to import."""
+    found: set[str] = set()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            found.update(each.name for each in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            found.update(f"{node.module or ''}.{each.name}" for each in node.names)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            found.update(
+                re.findall(r"(?<![`\w.])tests\.[\w.]+", node.value)
+            )  # Prose has backticks.
+    return {match[0] for each in found if (match := re.match(r"([\w.]*?\.)?test_\w+", each))}
+
+
+@pytest.mark.parametrize(
+    ("source", "modules"),
+    [
+        ("from {0}.test_a import join", ["{0}.test_a"]),
+        ("from {0} import fakes, test_a as a", ["{0}.test_a"]),
+        ("def late(): import {0}.test_a", ["{0}.test_a"]),
+        ("from .test_a import join", ["test_a"]),
+        ("from . import test_a", [".test_a"]),
+        ("start(machine='{0}.test_a:Shop')", ["{0}.test_a"]),
+        ("patch.setattr('{0}.test_a.LIMIT', 1)", ["{0}.test_a"]),
+        ("from {0}.fakes import latest_term", []),
+        ("'See `{0}.test_a`.'", []),
+    ],
+)
+def test_each_way_to_import_a_test_module_is_found(source: str, modules: list[str]) -> None:
+    package = "tests.groups"
+    found = imported_test_modules(source.format(package))
+    assert found == {each.format(package) for each in modules}
+
+
+@pytest.mark.slow
+def test_no_file_imports_from_a_test_module() -> None:
+    """A test module may name itself, so that a child process can load its classes."""
+    found = {
+        (name(path), module)
+        for path in tracked("*.py")
+        for module in imported_test_modules(path.read_text("utf-8"))
+        if module != ".".join(path.relative_to(ROOT).with_suffix("").parts)
+    }
+    assert found == set()

@@ -23,8 +23,8 @@ from mosaik.errors import (
 from mosaik.machines import Counter
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.data_dir.unrestored import Unrestored
+from tests.groups.counters import CounterGroup
 from tests.groups.fakes import fast
-from tests.groups.test_group import CounterGroup
 from tests.planting import Change, returns, skips
 from tests.storage.stores import require
 

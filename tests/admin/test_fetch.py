@@ -32,7 +32,8 @@ from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.format import BackupHeader
 from mosaik.storage.backup.point import Moment
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.admin.test_rewind import Notes, entries_of
+from tests.admin.logs import entries_of
+from tests.admin.notes import Notes
 from tests.planting import Bug, bug, edits, returns
 from tests.replica.snapshots.harness import running
 from tests.services.backup.bucket.logs import Log, corrupt, put_backup

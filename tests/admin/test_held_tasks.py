@@ -23,7 +23,7 @@ from tests.services.operations.post_office import (
     Swept,
     reset,
 )
-from tests.services.operations.test_tasks import counts, messages, post
+from tests.services.operations.task_status import counts, messages, post
 from tests.waiting import until
 
 WAYS: Final = ["online", "offline", "snapshot", "memory", "point", "recovery"]

@@ -10,31 +10,20 @@ from typing import Any
 import pytest
 import time_machine
 
-from mosaik import ConfigError, EncryptionKey, GroupKey, Machine, Network, Operator, command, query
+from mosaik import ConfigError, EncryptionKey, GroupKey, Network, Operator
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.rewind import RewindReport
 from mosaik.cli import main
 from mosaik.errors import NotRetained, StorageError
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Get, Put
-from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.entry import EntryKind
 from mosaik.services.server.operations import Revoke
-from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.point import Moment, parse_point
+from tests.admin.logs import entries_of
+from tests.admin.notes import Notes
 from tests.groups.fakes import KEY
 from tests.replica.snapshots.harness import ONE, QUICK, VALUE, AnyGroup, fill, join, running
-
-
-class Notes(Machine, name="notes"):
-    texts: dict[int, str] = {}
-
-    @command
-    def add(self, text: str) -> None:
-        self.texts[len(self.texts)] = text
-
-    @query
-    def all(self) -> list[str]:
-        return list(self.texts.values())
 
 
 class BadNotes(Notes, version=2):
@@ -48,10 +37,6 @@ async def restore(backup: Path, node: Path, until: Any, **options: Any) -> Rewin
         backup, "sqlite", data_dir=node, new_cluster=True, until=until, **options
     )
     return report
-
-
-def entries_of(backup: Path) -> list[Entry[Any]]:
-    return [entry for run in check_backup(backup).readers[0].read_entries() for entry in run]
 
 
 def revoked(group: AnyGroup) -> frozenset[str]:

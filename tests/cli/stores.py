@@ -14,7 +14,7 @@ from mosaik.cli import main
 from mosaik.primitives.run import decode_runs
 from mosaik.storage import open_storage
 from mosaik.storage.framework.format.segments import HEAD_SIZE
-from tests.admin.test_copy_and_backup import bootstrapped
+from tests.admin.logs import bootstrapped
 from tests.storage.stores import place_of, require, url_of
 from tests.storage.support import PEER, payload_offset
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple, TypeVar
 
-from mosaik import Client, ConsensusConfig, Group, GroupKey, Network
+from mosaik import Client, ConsensusConfig, Group, GroupKey, Network, Operator
 from mosaik.config import ClientsSection, Config
 from mosaik.machines import StateMachine
 from mosaik.tickets import TicketValidator
@@ -44,3 +44,10 @@ async def member(
         async with builder.with_state_machine(machine).join() as group:
             await group.when().online()
             yield Member(hub, network, group)
+
+
+@asynccontextmanager
+async def operator_of(node: Member, **options: Any) -> AsyncGenerator[Operator]:
+    defaults: dict[str, Any] = {"bootstrap": node.network.addresses, "key": KEY}
+    async with Operator("app", transport=node.hub.bind, **(defaults | options)) as operator:
+        yield operator

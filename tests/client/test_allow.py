@@ -12,12 +12,9 @@ import pytest
 from mosaik import (
     Consistency,
     Credential,
-    Machine,
     PermissionDenied,
-    TaskRun,
     command,
     query,
-    task,
 )
 from mosaik.coordination import watch
 from mosaik.encoding.annotations import class_in, union_members
@@ -34,52 +31,14 @@ from mosaik.services.server.wire import Kind, Outcome, Request, event_request_co
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing import MachineHarness
-from tests.client.member import KEY, member
-from tests.client.test_credentials import ask, is_denial, settled
-from tests.client.test_limits import frame, raw_link
-from tests.client.test_operator import operator_of
+from tests.client.credentials import settled
+from tests.client.member import KEY, member, operator_of
+from tests.client.raw_links import ask, frame, is_denial, raw_link
+from tests.client.shop import Shop
 from tests.planting import Bug, bug, edits, skips
 
 WEB: Final = KEY.issue("web", role="write", allow=["place", "count", "whoami"])
 OFFICE: Final = KEY.issue("office", role="write")
-
-
-@task
-async def notify(run: TaskRun) -> None:
-    pass
-
-
-class Shop(Machine, name="shop", tasks=[notify]):
-    orders: int = 0
-    refunds: int = 0
-
-    @command
-    def place(self) -> int:
-        self.orders += 1
-        self.emit("placed")
-        return self.orders
-
-    @command(name="refund")
-    def pay_back(self) -> None:
-        self.refunds += 1
-
-    @query
-    def count(self) -> int:
-        return self.orders
-
-    @query
-    def whoami(self) -> str | None:
-        return self.context.caller
-
-    @query
-    def takings(self) -> int:
-        if self.context.caller not in (None, "office"):
-            raise PermissionDenied("only for the office")
-        return self.orders - self.refunds
-
-    @query
-    def refunded(self) -> int:
-        return self.refunds
 
 
 def call(name: str) -> bytes:

@@ -38,7 +38,7 @@ from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import Link
 from mosaik.transport.identity import write_key_file
 from tests.client.member import ALONE, KEY, member
-from tests.replica.bonds.test_admission import CLASS, DatedValidator
+from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.waiting import until
 
 ADD = Counter.Increment(1)

@@ -50,23 +50,19 @@ from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wr
 from mosaik.replica.identity.credential import claims_codec
 from mosaik.replica.sessions.session_table import CachedResult, Skipped
 from mosaik.services.server import admission, operator_protocol, wire
-from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.services.server.wire import Kind, Outcome, Reply, Request
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport import CloseReason, Link, MemoryHub
-from tests.client.member import ALONE, KEY, Member, member
-from tests.client.test_limits import close_code, frame, raw_link, receive
-from tests.client.test_operator import Trio, operator_of, trio
-from tests.replica.bonds.test_admission import DatedValidator
+from tests.client.credentials import OPS, OTHER, READER, WEB, revoke, settled
+from tests.client.member import ALONE, KEY, Member, member, operator_of
+from tests.client.raw_links import ask, close_code, frame, is_denial, raw_link, receive
+from tests.client.trio import Trio, trio
+from tests.replica.bonds.dated_tickets import DatedValidator
 from tests.services.operations.post_office import Office
 from tests.waiting import until
 
 __all__ = ["trio"]
 
-READER = KEY.issue("reader", role="read")
-WEB = KEY.issue("web", role="write")
-OTHER = KEY.issue("other", role="write")
-OPS = KEY.issue("ops", role="operator")
 ADD = Counter.Increment(1)
 
 
@@ -91,30 +87,9 @@ CODEC = Codec[Any](Audit().command_type)
 VISIT = CODEC.encode(Audit.visit())
 
 
-async def ask(link: Link, kind: Kind, payload: bytes) -> Reply:
-    link.send(frame(Request(1, kind, [payload])))
-    while not (replies := await receive(link)):
-        pass
-    return replies[0]
-
-
-def is_denial(reply: Reply) -> bool:
-    is_error = reply.outcome is Outcome.ERROR
-    return is_error and isinstance(OutcomeCodec.decode_error(reply.data), PermissionDenied)
-
-
 def in_session(node: Member, sequence: int, first_unanswered: int = 1) -> bytes:
     epoch = node.group._running.host.applier.sessions.epoch
     return wrap(SessionHeader(SessionOp.COMMAND, 42, epoch, first_unanswered, sequence), VISIT)
-
-
-async def settled(node: Member) -> int:
-    return await node.group._running.requests.catch_up()
-
-
-async def revoke(node: Member, name: str) -> None:
-    async with operator_of(node) as operator:
-        await operator.revoke(name)
 
 
 # -- roles and callers ------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from mosaik.services.server.gathering import Gathering
 from mosaik.services.server.wire import Kind, Outcome, Request
 from mosaik.transport import CloseReason
 from tests.client.member import member
-from tests.client.test_limits import LIMITS, close_code, frame, raw_link, receive
+from tests.client.raw_links import LIMITS, close_code, frame, raw_link, receive
 from tests.planting import returns
 from tests.waiting import until
 

@@ -9,17 +9,16 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik import Client, Credential, GroupKey, Network
+from mosaik import Client, Network
 from mosaik.client import connection as client_connection
 from mosaik.client.calls import CallBatch
-from mosaik.client.connection import connect
 from mosaik.client.dispatcher import Dispatcher
-from mosaik.config import ClientsSection, Config
+from mosaik.config import Config
 from mosaik.coordination import KV
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING
-from mosaik.errors import CodecError, ConfigError, DialError, LinkClosed, Offline, VersionNotInForce
-from mosaik.machines import Counter, KeyValue, Map, StateMachine
+from mosaik.errors import CodecError, ConfigError, DialError, Offline, VersionNotInForce
+from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.key_value import Put, Transaction
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
@@ -30,48 +29,15 @@ from mosaik.services.server.wire import (
     Outcome,
     Reply,
     Request,
-    Requests,
-    replies_codec,
-    requests_codec,
 )
 from mosaik.state_machine.protocol.events import EventRequest
-from mosaik.transport import CloseReason, Link, tls
-from tests.client.member import ALONE, KEY, Member, member
+from mosaik.transport import CloseReason, tls
+from tests.client.member import ALONE, KEY, member
+from tests.client.raw_links import HEADER, LIMITS, close_code, frame, raw_link, receive
 from tests.waiting import until
 
 ADD = Counter.Increment(1)
 ADD_PAYLOAD = Codec[Any](Counter().command_type).encode(ADD)
-LIMITS = ClientsSection(max_requests=4, max_bytes=1000)
-
-
-HEADER = lanes._HEADER
-
-
-def frame(*items: Request) -> bytes:
-    return HEADER.pack(0, 0) + requests_codec.encode(Requests(b"", 0, list(items)))
-
-
-async def receive(link: Link) -> list[Reply]:
-    return replies_codec.decode((await link.receive(20))[HEADER.size :]).items
-
-
-async def raw_link(
-    node: Member,
-    machine: StateMachine[Any, Any, Any] | None = None,
-    key: GroupKey | Credential = KEY,
-) -> Link:
-    """Return a link that has passed the handshake, on which a test can send anything."""
-    credentials = node.client(machine or Counter(), key=key)._credentials
-    transport = node.hub.bind(credentials.secret, credentials.network)
-    return (await connect(transport, node.network.addresses[0], credentials)).link
-
-
-async def close_code(link: Link) -> int:
-    try:
-        while True:
-            await link.receive(20)
-    except LinkClosed as error:
-        return error.code
 
 
 ATTACKS = {

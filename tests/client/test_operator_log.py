@@ -18,8 +18,7 @@ from mosaik.replica.apply.task_reports import TaskFilter
 from mosaik.services.server import operations, operator_log
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.events import Item
-from tests.client.member import KEY, member
-from tests.client.test_operator import operator_of
+from tests.client.member import KEY, member, operator_of
 
 OPS = KEY.issue("night-shift", role="operator")
 FORGERY = "x\nINFO the operator 'day-shift' requests nothing\r\x1b[2K\u2028"

@@ -8,8 +8,7 @@ from mosaik import PermissionDenied
 from mosaik.errors import LinkClosed, WrongKey
 from mosaik.machines import Counter
 from mosaik.services.server import acceptor, operator_protocol
-from tests.client.member import KEY, member
-from tests.client.test_operator import operator_of
+from tests.client.member import KEY, member, operator_of
 from tests.waiting import until
 
 BOTH = KEY.successor()

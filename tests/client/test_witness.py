@@ -24,7 +24,7 @@ from mosaik.transport import MemoryHub
 from tests.client.member import ALONE, KEY
 from tests.planting import Bug, Patches, bug, edits, returns, wraps
 from tests.platforms import needs_linux
-from tests.replica.log.test_rolled_back import Server
+from tests.replica.log.rollbacks import Server
 from tests.waiting import until
 
 pytestmark = [needs_linux("record locks"), pytest.mark.slow_variants]

@@ -10,7 +10,7 @@ from mosaik.consensus import Resumed
 from mosaik.consensus.quiescence import idle_until
 from mosaik.consensus.state.log_time import STEP_AFTER
 from tests.consensus.rules.helpers import core_of, do, feed, group, voters
-from tests.consensus.state.test_log_time import Clocks, about
+from tests.consensus.state.clocks import Clocks, about
 
 
 def test_leader_is_not_idle_between_two_promotions() -> None:

@@ -22,9 +22,9 @@ from mosaik.primitives.position import Cursor
 from mosaik.services.server.wire import Kind
 from mosaik.state_machine.protocol.events import INTERNAL, EventRequest
 from mosaik.state_machine.protocol.state_machine import internals_of
+from tests.client.credentials import OPS, OTHER, READER, WEB
 from tests.client.member import KEY, member
-from tests.client.test_credentials import OPS, OTHER, READER, WEB, ask, is_denial
-from tests.client.test_limits import raw_link
+from tests.client.raw_links import ask, is_denial, raw_link
 from tests.waiting import until
 
 LIMITED = KEY.issue("limited", role="write", prefixes=["a/", "é/"])

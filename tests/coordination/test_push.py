@@ -14,11 +14,11 @@ from mosaik.machines import KeyValue
 from mosaik.services.server.connection import ClientConnection
 from mosaik.services.server.wire import Kind, Request, event_request_codec
 from mosaik.state_machine.protocol.events import MAX_PAGE_BYTES, EventRequest
+from tests.client.credentials import revoke
 from tests.client.member import KEY, Member, member
 from tests.client.processes import with_clients
-from tests.client.test_credentials import revoke
-from tests.client.test_limits import LIMITS, frame, raw_link
-from tests.coordination.test_watch import take
+from tests.client.raw_links import LIMITS, frame, raw_link
+from tests.coordination.watching import take
 from tests.waiting import until
 
 

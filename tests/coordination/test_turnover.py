@@ -9,7 +9,7 @@ from mosaik.coordination import KV, Delete, Lock, Put, Range
 from mosaik.machines import KeyValue
 from mosaik.replica.apply.watchers import Watchers
 from tests.client.member import member
-from tests.coordination.test_watch import take
+from tests.coordination.watching import take
 from tests.waiting import until
 
 OTHERS = [Put("other", b"")] * 3

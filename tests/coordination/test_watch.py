@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
-from mosaik.coordination import KV, Delete, Event, Lock, Put, Watch, watch
+from mosaik.coordination import KV, Delete, Event, Lock, Put, watch
 from mosaik.coordination.target import execute
 from mosaik.errors import (
     CommandFailed,
@@ -22,13 +22,9 @@ from mosaik.errors import (
 from mosaik.machines import Counter, KeyValue, Machine, command
 from mosaik.state_machine.protocol.events import EventHistory, EventRequest
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
+from tests.coordination.watching import take
 
-V = TypeVar("V")
 KEPT = 6
-
-
-async def take(events: Watch[V], count: int) -> list[Event[V]]:
-    return [await anext(events) for _ in range(count)]
 
 
 def resume_at_every_revision(cluster: Cluster) -> None:

@@ -10,10 +10,9 @@ from types import CodeType
 from typing import Any
 
 import pytest
-from sybil import Document, Example
-from sybil.parsers.markdown import CodeBlockParser
 
-from tests.docs.pages import DOCS, PAGES, README, ROOT, is_file_block
+from tests.docs.blocks import blocks, name
+from tests.docs.pages import DOCS, PAGES, README, ROOT
 
 #: Code blocks in these languages are not run.
 NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash", "ini", "sql", "diff"}
@@ -22,18 +21,6 @@ SLOW_PAGES = {"testing.md", "check-linearizability.md", "join-a-group.md"}
 FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
-
-
-def name(path: Path) -> str:
-    return str(path.relative_to(ROOT))
-
-
-def blocks(page: Path) -> list[Example]:
-    document = Document.parse(
-        str(page), CodeBlockParser(language="python", evaluator=lambda _: None)
-    )
-    # Blocks with a file caption, and the README's program, have their own tests.
-    return [block for block in document if not is_file_block(document.text, block.start)]
 
 
 @pytest.fixture

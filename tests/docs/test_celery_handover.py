@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
+from tests.docs.blocks import blocks
 from tests.docs.pages import ROOT
-from tests.docs.test_blocks import blocks
 
 SCENARIO: Final = """
 import threading

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from itertools import product
 from pathlib import Path
@@ -11,14 +10,9 @@ import click
 import pytest
 
 from mosaik.cli.app import cli
+from tests.docs.blocks import name
 from tests.docs.pages import PAGES
-from tests.docs.test_blocks import name
-
-#: A command in a console block or in inline code.
-SHOWN = re.compile(
-    rf"(?:^ *\$ |`)(mosaik (?:{'|'.join(cli.list_commands(click.Context(cli)))})\b[^`\n]*)",
-    re.MULTILINE,
-)
+from tests.docs.shown_commands import SHOWN
 
 
 def require_commands(line: str) -> None:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.blocks import name
 from tests.docs.pages import DOCS, README, files, python_blocks
-from tests.docs.test_blocks import name
-from tests.docs.test_commands import SHOWN
+from tests.docs.shown_commands import SHOWN
 from tests.golden.interface import list_commands, list_settings
 from tests.golden.stability import (
     is_provisional_member,

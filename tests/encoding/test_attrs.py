@@ -15,7 +15,7 @@ from mosaik.errors import CodecError
 from mosaik.testing import MachineHarness
 from mosaik.transport import MemoryHub
 from tests.blocking.support import ALONE, KEY
-from tests.state_machine.values.test_exact_state import holding, machine_with, restored
+from tests.state_machine.values.holders import holding, machine_with, restored
 
 T = TypeVar("T")
 

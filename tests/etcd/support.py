@@ -21,6 +21,7 @@ from mosaik.config import Config
 from mosaik.etcd.front import Front
 from mosaik.etcd.messages import HEALTH_CHECK, HEALTH_WATCH, METHODS, Message
 from mosaik.machines import KeyValue
+from mosaik.primitives.access import Access
 from mosaik.transport.address import HostPort
 from mosaik.transport.memory import MemoryHub
 
@@ -225,3 +226,10 @@ async def members(
             await member.group.when().online()
             await member.group._running.state.voter.until(bool)
         yield started
+
+
+DENIED = "^7 etcdserver: permission denied"
+
+
+async def revoke(member: Member, name: str) -> None:
+    await member.group._running.requests.change_access(Access(revoked=frozenset([name])))

@@ -15,8 +15,7 @@ from mosaik.etcd.status import Code, status_of
 from mosaik.etcd.store import member_id
 from mosaik.machines.key_value import SetQuota
 from tests.etcd.certificates import Authority
-from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, members
-from tests.etcd.test_tls import DENIED
+from tests.etcd.support import DENIED, Failed, GrpcClient, Member, connect, gateway, members
 from tests.waiting import until
 
 

@@ -25,9 +25,8 @@ from mosaik.etcd.passwords import Passwords
 from mosaik.machines.key_value import Get
 from mosaik.services.server import admission
 from tests.etcd.certificates import Authority
-from tests.etcd.support import Failed, GrpcClient, Member, connect, members
-from tests.etcd.test_tls import DENIED, revoke
-from tests.replica.bonds.test_admission import DatedValidator
+from tests.etcd.support import DENIED, Failed, GrpcClient, Member, connect, members, revoke
+from tests.replica.bonds.dated_tickets import DatedValidator
 from tests.waiting import until
 
 KEY = GroupKey.generate()

@@ -14,13 +14,10 @@ import pytest_asyncio
 from mosaik import ConfigError, Network
 from mosaik.config import Config
 from mosaik.machines.key_value import Get, Put
-from mosaik.primitives.access import Access
 from mosaik.replica.calls.results import Watch
 from tests.etcd.certificates import Authority
-from tests.etcd.support import Failed, Member, connect, members
+from tests.etcd.support import DENIED, Failed, Member, connect, members, revoke
 from tests.waiting import until
-
-DENIED = "^7 etcdserver: permission denied"
 
 
 @pytest.fixture
@@ -124,10 +121,6 @@ async def test_revoked_name_gets_no_further_events(member: Member, authority: Au
         await writer.call("Put", key=b"a")
         with pytest.raises(Failed, match=DENIED):
             await watch.receive()
-
-
-async def revoke(member: Member, name: str) -> None:
-    await member.group._running.requests.change_access(Access(revoked=frozenset([name])))
 
 
 @pytest.mark.slow_variants

@@ -17,27 +17,13 @@ from mosaik.errors import (
     QueryOffline,
     StorageMismatch,
 )
-from mosaik.groups import ConsensusConfig, Consistency, Group, GroupKey, Observer
+from mosaik.groups import Consistency, GroupKey, Observer
 from mosaik.groups.when import When
 from mosaik.machines import ApplyContext, Counter, NoOp
-from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import IndexRange
-from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World, fast
+from tests.groups.counters import CounterGroup, close_all, formed, join, settle, voters
+from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
 from tests.waiting import turns, until
-
-CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
-
-
-def join(
-    node: FakeNode, store: FakeStore | None = None, config: ConsensusConfig = FAST
-) -> CounterGroup:
-    return (
-        node.groups.with_key(KEY)
-        .with_state_machine(Counter())
-        .with_log_storage(store or FakeStore())
-        .with_consensus_config(config)
-        .join()
-    )
 
 
 async def test_single_node_serves_commands_and_queries(world: World) -> None:
@@ -59,34 +45,6 @@ async def test_three_nodes_converge_on_same_state(world: World) -> None:
         assert await group.query(Counter.Value()) == 3
     for group in groups:
         await group.close()
-
-
-async def settle(groups: list[CounterGroup]) -> PeerId:
-    """Wait until all groups are online, and return the leader."""
-    await asyncio.gather(*(group.when().online() for group in groups))
-    return await groups[0].when().leader_elected()
-
-
-async def formed(
-    world: World, count: int = 3, **settings: object
-) -> tuple[list[FakeNode], list[CounterGroup]]:
-    """Bootstrap a group of ``count`` voters, and return its nodes and handles."""
-    nodes = [await world.node() for _ in range(count)]
-    config = fast(bootstrap_expect=count, **settings)
-    groups = [join(node, config=config) for node in nodes]
-    await settle(groups)
-    return nodes, groups
-
-
-def voters(group: CounterGroup) -> list[bytes]:
-    """Return the voters in this node's configuration."""
-    view = group._running.view
-    assert view is not None
-    return [replica.peer for replica in view.configuration.voters]
-
-
-async def close_all(groups: list[CounterGroup]) -> None:
-    await asyncio.gather(*(group.close() for group in groups))
 
 
 async def test_command_on_any_node_is_visible_to_strong_query_on_all(world: World) -> None:

@@ -3,30 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from mosaik import ConsensusConfig, Network, Offline
+from mosaik import Offline
 from mosaik.cli import main as mosaik
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
-from tests.groups.fakes import KEY
-from tests.groups.test_group import CounterGroup
-from tests.groups.test_session import add, start, value
-
-
-@asynccontextmanager
-async def joined(directory: Path, **limits: Any) -> AsyncGenerator[CounterGroup]:
-    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01, **limits)
-    async with Network("limits", data_dir=directory) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(config)
-        async with builder.with_state_machine(Counter()).with_log_storage("sqlite").join() as group:
-            await group.when().online()
-            yield group
+from tests.groups.counters import CounterGroup, joined
+from tests.groups.simulated_calls import add, start, value
 
 
 async def use(group: CounterGroup, keys: str) -> list[str]:

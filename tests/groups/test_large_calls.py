@@ -33,7 +33,7 @@ from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.web import http_error
 from tests.client.member import Member, member
-from tests.client.test_limits import frame, raw_link, receive
+from tests.client.raw_links import frame, raw_link, receive
 from tests.planting import Change, edits, returns, skips
 
 #: How often a `Probe` was "built".

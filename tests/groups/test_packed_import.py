@@ -48,7 +48,7 @@ from mosaik.schema.calls.pack import PACK_NAME, Pack, encode_pack
 from mosaik.state import StateReader
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.member import KEY, member
-from tests.groups.upgrades.test_calls import NEW, rollout
+from tests.groups.upgrades.rollout import NEW, rollout
 from tests.planting import Change, edits
 
 

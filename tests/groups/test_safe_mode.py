@@ -14,7 +14,7 @@ from mosaik.errors import ConfigError, Offline, OutcomeUnknown, VersionNotInForc
 from mosaik.machines import Counter
 from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.support import Nodes
-from tests.services.status.test_status import codes
+from tests.services.status.reports import codes
 from tests.waiting import until
 
 MIGRATIONS: Final[list[int]] = []

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -23,32 +22,8 @@ from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.replica.sessions import idempotency, session_table
 from mosaik.replica.sessions.keys import pages, results
 from tests.client.processes import with_clients
-from tests.coordination.cluster import AnyGroup, Cluster, simulated
-from tests.simulation.world.node import SimNode
-
-ADD = Counter.Increment
-
-
-def start(
-    cluster: Cluster, node: SimNode, call: Callable[[AnyGroup], Awaitable[Any]]
-) -> asyncio.Task[Any]:
-    with cluster.loop(node).as_running():
-        work = call(cluster.group(node))
-    return cluster.start(node, work)
-
-
-def add(cluster: Cluster, node: SimNode, amount: int, **options: Any) -> asyncio.Task[Any]:
-    return start(cluster, node, lambda group: group.execute(ADD(amount), **options))
-
-
-def value(cluster: Cluster, node: SimNode) -> Any:
-    return cluster.finish(start(cluster, node, lambda group: group.query(Counter.Value())))
-
-
-def deafen(cluster: Cluster, node: SimNode) -> Callable[[], None]:
-    """Let a node send but not receive, and return the function that ends this."""
-    others = [each.peer_id for each in cluster.nodes if each is not node]
-    return cluster.world.network.partition(others, [node.peer_id], one_way=True)
+from tests.coordination.cluster import simulated
+from tests.groups.simulated_calls import ADD, add, deafen, start, value
 
 
 @pytest.mark.slow_variants

@@ -31,6 +31,7 @@ from mosaik.machines.key_value import (
 from mosaik.machines.key_value.requests import Checkpoint, Withdraw
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.state_machine.protocol.events import EventHistory, EventRequest
+from tests.machines.key_value_calls import apply, query
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])
 VALUES = st.sampled_from([b"", b"x"])
@@ -53,14 +54,6 @@ COMMANDS = (
     | st.builds(Renew, LEASES)
     | st.builds(Revoke, LEASES)
 )
-
-
-def apply(machine: KeyValue, command: Any, index: int = 1) -> Any:
-    return machine.apply(command, ApplyContext(Cursor(1, index), 0, b""))
-
-
-def query(machine: KeyValue, request: Any) -> Any:
-    return machine.query(request)
 
 
 class Model:

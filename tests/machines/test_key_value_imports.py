@@ -15,16 +15,10 @@ from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.permissions import require_owner
 from mosaik.machines.key_value.store import Store
 from mosaik.state_machine.protocol.state_machine import internals_of
-from tests.machines.test_key_value import apply, query
+from tests.machines.key_value_calls import apply, query, restored
 from tests.planting import Change, edits, returns, skips
 
 ITEM = Item("a", b"x", 40, 7, 30, 3)
-
-
-def restored(machine: KeyValue) -> KeyValue:
-    copy = KeyValue()
-    copy.restore(machine.snapshot())
-    return copy
 
 
 def unfinished() -> KeyValue:

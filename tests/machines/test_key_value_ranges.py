@@ -23,7 +23,6 @@ from mosaik.machines.key_value import (
     GetLeases,
     Grant,
     Item,
-    KeyValueRejected,
     Page,
     Put,
     Range,
@@ -41,7 +40,7 @@ from mosaik.machines.key_value import (
 )
 from mosaik.state_machine.protocol.events import INTERNAL, MAX_PAGE_BYTES, EventRequest
 from mosaik.state_machine.protocol.state_machine import internals_of
-from tests.machines.test_key_value import apply, query
+from tests.machines.key_value_calls import KEYS, apply, query, refusal, restored
 
 RAW = st.lists(
     st.sampled_from(
@@ -50,22 +49,6 @@ RAW = st.lists(
     min_size=1,
     max_size=4,
 ).map(b"".join)
-KEYS = [key_from_bytes(each) for each in (b"\0", b"a", b"a\0", b"b", b"\x80", b"\xc3\xa9", b"\xff")]
-
-
-def refusal(machine: KeyValue, command: Any) -> str:
-    """Return the reason for which a command is rejected, and check that it changed nothing."""
-    before = list(machine.snapshot())
-    with pytest.raises(KeyValueRejected) as caught:
-        (query if isinstance(command, Range) else apply)(machine, command)
-    assert list(machine.snapshot()) == before
-    return caught.value.reason
-
-
-def restored(machine: KeyValue) -> KeyValue:
-    replica = KeyValue()
-    replica.restore(machine.snapshot())
-    return replica
 
 
 @settings(max_examples=60, deadline=None)

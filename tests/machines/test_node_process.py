@@ -8,7 +8,7 @@ import pytest
 
 from mosaik.cli import main
 from mosaik.testing import Cluster
-from tests.machines.machine.test_machine import Booking, SeatsV2, Taken
+from tests.machines.machine.seats import Booking, SeatsV2, Taken
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -21,7 +21,7 @@ async def test_cluster_runs_a_machine_and_dump_shows_its_calls(
     async with Cluster(
         tmp_path,
         nodes=1,
-        machine="tests.machines.machine.test_machine:SeatsV2",
+        machine="tests.machines.machine.seats:SeatsV2",
         path=[ROOT],
         consensus={"bootstrap_delay": 0.05},
         instrumented=True,

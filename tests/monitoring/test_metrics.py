@@ -20,18 +20,17 @@ from mosaik.coordination import KV
 from mosaik.groups import ResourceReport
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
-from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.primitives.entry import HEADER_SIZE
 from mosaik.replica.telemetry.activity import CommandCounts
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS, CATALOG
 from mosaik.services.status.problems.resources import SHORTAGES
 from mosaik.state_machine.protocol.events import EventRequest
-from tests.docs.pages import DOCS, ROOT
-from tests.monitoring.test_monitor import start_group
+from tests.docs.pages import DOCS
+from tests.monitoring.metrics import RULES, dashboard_queries, registry_of
+from tests.monitoring.monitored import start_group
 from tests.services.operations.post_office import Office
 from tests.waiting import until
 
-RULES = ROOT / "deploy" / "prometheus"
 REFERENCE = (DOCS / "reference" / "metrics.md").read_text()
 
 needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
@@ -45,20 +44,6 @@ def promtool(*arguments: str | Path, text: str = "") -> None:
     command = ["promtool", *map(str, arguments)]
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def registry_of(network: Network, max_groups: int = 100) -> CollectorRegistry:
-    registry = CollectorRegistry()
-    registry.register(MetricsCollector(network.monitor(), max_groups=max_groups))
-    return registry
-
-
-def dashboard_queries() -> list[str]:
-    dashboard = json.loads((ROOT / "deploy" / "grafana" / "mosaik.json").read_text())
-    queries = [each["expr"] for panel in dashboard["panels"] for each in panel.get("targets", ())]
-    for variable in dashboard["templating"]["list"]:
-        queries += re.findall(r"label_values\((.*), \w+\)", variable["query"])
-    return [query.replace("$__rate_interval", "1m") for query in queries]
 
 
 @pytest_asyncio.fixture

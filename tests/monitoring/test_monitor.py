@@ -6,25 +6,15 @@ import asyncio
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
 
-from mosaik import GroupKey, Network
+from mosaik import Network
 from mosaik.errors import GroupTerminated
-from mosaik.groups import Group
 from mosaik.machines import Counter
-from tests.groups.fakes import FAST
-from tests.services.status.test_status import Broken
+from tests.monitoring.monitored import start_group
+from tests.services.status.reports import Broken
 from tests.waiting import until
-
-
-async def start_group(network: Network, machine: Any = None) -> Group[Any, Any, Any]:
-    builder = network.groups().with_key(GroupKey.generate())
-    stage = builder.with_state_machine(machine or Counter()).with_consensus_config(FAST)
-    group = stage.with_log_storage("memory").join()
-    await group.when().online()
-    return group
 
 
 async def test_status_from_another_thread_lists_the_groups() -> None:

@@ -18,7 +18,7 @@ import pytest
 
 from mosaik.machines import Map
 from mosaik.testing import Cluster, free_ports
-from tests.monitoring.test_metrics import RULES, dashboard_queries
+from tests.monitoring.metrics import RULES, dashboard_queries
 
 pytestmark = [
     pytest.mark.slow,

@@ -15,15 +15,9 @@ import pytest
 
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed, read_log
+from tests.processes.support.timing import FAST
 
 pytestmark = pytest.mark.slow
-
-FAST = {
-    "bootstrap_delay": 0.3,
-    "heartbeat_interval": 0.1,
-    "election_timeout": 1.0,
-    "election_timeout_jitter": 0.2,
-}
 
 
 @pytest.fixture

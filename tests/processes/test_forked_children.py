@@ -23,7 +23,7 @@ from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.adapter.plugin import open_instance
 from tests.platforms import needs_linux
 from tests.processes.support.forking import descriptors
-from tests.storage.framework.test_fork_safety import run_forked
+from tests.storage.framework.forking import run_forked
 from tests.storage.stores import ROOT, require
 from tests.storage.support import PEER
 

@@ -16,7 +16,7 @@ from mosaik.replica.bonds.wire import PROTOCOL
 from mosaik.testing import Cluster
 from mosaik.transport import certificates, tls
 from mosaik.transport.frames import Hello
-from tests.processes.test_cluster import FAST
+from tests.processes.support.timing import FAST
 
 PEERS: Final = 1000
 Link = tuple[asyncio.StreamReader, asyncio.StreamWriter]

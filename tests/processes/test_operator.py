@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -12,31 +10,8 @@ import pytest
 
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ClusterNode
-
-FAST = {
-    "bootstrap_delay": 0.3,
-    "heartbeat_interval": 0.1,
-    "election_timeout": 1.0,
-    "election_timeout_jitter": 0.2,
-}
-
-
-async def mosaik(*arguments: str, status: int = 0) -> Any:
-    """Run a command with ``--json``. Return its parsed output, or its error text if it is expected to
-    fail.
-    """
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        "mosaik",
-        *arguments,
-        "--json",
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
-    output, errors = await process.communicate()
-    assert process.returncode == status, errors.decode()
-    return errors.decode() if status else json.loads(output)
+from tests.processes.support.operating import mosaik
+from tests.processes.support.timing import FAST
 
 
 async def inspect(node: ClusterNode) -> Any:

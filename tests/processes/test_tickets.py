@@ -19,7 +19,7 @@ from mosaik.services.status import GroupReport
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from mosaik.transport import Identity
-from tests.processes.test_cluster import FAST
+from tests.processes.support.timing import FAST
 
 #: The issuer key of the two members, and that of the guest, which is admitted and expelled.
 OPS: Final = Es256SigningKey.random()

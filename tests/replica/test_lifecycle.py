@@ -26,9 +26,9 @@ from mosaik.replica.bonds.bond import BondTable
 from mosaik.replica.driver import Driver
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.requests.outcomes import InFlight
+from tests.groups.counters import CounterGroup, close_all, join
 from tests.groups.fakes import KEY, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, join
-from tests.replica.log.test_storage_faults import Fault, formed
+from tests.replica.log.store_faults import Fault, formed
 from tests.waiting import turns, until
 
 

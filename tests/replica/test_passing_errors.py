@@ -24,7 +24,6 @@ from tests.groups.fakes import World
 from tests.replica.snapshots.harness import (
     ONE,
     VALUE,
-    AnyGroup,
     Probe,
     corrupt,
     fail,
@@ -33,7 +32,7 @@ from tests.replica.snapshots.harness import (
     running,
 )
 from tests.replica.snapshots.members import Members, count_and_prune
-from tests.waiting import until
+from tests.replica.troubles import until_retried
 
 NO_DESCRIPTORS = OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 OUTAGE = SnapshotUnavailable("503 Slow Down")
@@ -63,12 +62,6 @@ class FailingStore(FileSnapshotStore):
         if not self.can_list:
             raise self.error
         return await super().names(prefix)
-
-
-async def until_retried(group: AnyGroup, counter: str) -> None:
-    counters = group._running.activity.counters
-    await until(lambda: getattr(counters, counter) > 4 or group._running.has_ended)
-    assert group._running.cause is None
 
 
 @contextmanager

@@ -14,8 +14,8 @@ from mosaik.machines import Counter
 from mosaik.replica.bonds.wire import KeyProofs
 from mosaik.services.status.build import proven_key
 from mosaik.transport.multiplex import Substream
+from tests.groups.counters import CounterGroup, voters
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, voters
 from tests.waiting import until
 
 BOTH = KEY.successor()

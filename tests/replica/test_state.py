@@ -9,8 +9,8 @@ import pytest
 
 from mosaik.groups import Consistency, Observer
 from mosaik.machines import Counter
+from tests.groups.counters import CounterGroup, close_all, join, settle
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import until
 
 #: More than is applied in one turn of the event loop, or sent in one message.

@@ -7,8 +7,8 @@ import pytest
 from mosaik.errors import CodecError, ConfigError
 from mosaik.schema import equality
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import Edit, attribute, release
-from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import returns
 
 FIELDS: Final = "\n    a: int\n    b: int = 0\n"

@@ -15,8 +15,8 @@ from mosaik.schema import verdicts
 from mosaik.schema.change import Verdict
 from mosaik.schema.compare import Kind
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import release
-from tests.groups.upgrades.test_defaults import Harness, read, run
 
 SOURCE: Final = """
 import enum, msgspec, pydantic

@@ -14,22 +14,8 @@ from mosaik.schema.history import History
 from mosaik.schema.model import Role, Schema
 from tests.planting import Change, edits, returns
 from tests.schema.calls.support import release
+from tests.schema.sized_releases import BODY, SOURCE, large_release
 
-SOURCE = """
-from typing import Any
-from mosaik import Rejected, Retired, StoredAs
-Reason = enum.Enum("Reason", "SOLD LOST")
-@dataclass
-class Receipt:
-    reason: Reason
-    total: int = 0
-    note: str | None = None
-class Refused(Rejected):
-    receipt: Receipt
-class Shop(Machine, name="shop"):
-    count: int = 0
-"""
-BODY = "    count: int = 0\n"
 USES = {
     "stored": (BODY, BODY + "    last: Receipt | None = None\n"),
     "sent": (BODY, BODY + "    @command\n    def put(self, it: Receipt) -> None: ...\n"),
@@ -103,13 +89,6 @@ def test_class_of_a_call_leaves_the_tag_of_a_stored_namesake_alone() -> None:
     schema = description_of(USES["stored"], ("class Shop", other), take)
     assert schema.state == description_of(USES["stored"])
     assert [[*schema.classes[tag].fields] for tag in schema.tags_with(Role.SENT)] == [["id"]]
-
-
-def large_release(kilobytes: int) -> Any:
-    """Return a release whose description has about this size."""
-    names = " ".join(f"M{at}".ljust(1000, "_") for at in range(kilobytes))
-    pay = (BODY, BODY + "    @command\n    def pay(self) -> Receipt | None: ...\n")
-    return release(SOURCE, pay, ("LOST", names))
 
 
 def test_machine_whose_description_is_too_large_is_refused_at_the_start() -> None:

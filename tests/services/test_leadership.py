@@ -16,9 +16,9 @@ from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.services import leadership
 from mosaik.services.leadership import LeaderMover, preferred_leader
+from tests.groups.counters import CounterGroup
 from tests.groups.fakes import World, fast
-from tests.groups.test_group import CounterGroup
-from tests.replica.bonds.test_dial_limits import join_many
+from tests.replica.bonds.many_groups import join_many
 from tests.waiting import until
 
 Pair = tuple[CounterGroup, CounterGroup]

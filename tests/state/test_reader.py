@@ -20,8 +20,7 @@ from mosaik.errors import ConfigError, CorruptEntry, GroupMismatch, NotRetained,
 from mosaik.machines import KeyValue
 from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
-from tests.client.member import KEY, member
-from tests.client.test_operator import operator_of
+from tests.client.member import KEY, member, operator_of
 from tests.replica.snapshots.harness import running
 
 

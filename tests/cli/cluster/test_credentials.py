@@ -29,7 +29,7 @@ def test_issue_checks_the_allowed_names_and_show_lists_them(
     issue = "key issue web --role write --output"
     configure("mosaik.machines:KeyValue")
     assert "use --prefix" in run(f"{issue} web.key --allow Put", 2)
-    configure("tests.client.test_allow:Shop")
+    configure("tests.client.shop:Shop")
     assert "did you mean place?" in run(f"{issue} web.key --allow count,plaec", 2)
     run(f"{issue} web.key --allow place,count --allow refund")
     run(f"{issue} new.key --allow later --allow-watch --key-file group.key")

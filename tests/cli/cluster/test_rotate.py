@@ -16,7 +16,8 @@ from mosaik.cli import main
 from mosaik.coordination import KV
 from mosaik.machines import KeyValue
 from mosaik.testing import Cluster
-from tests.processes.test_operator import FAST, mosaik
+from tests.processes.support.operating import mosaik
+from tests.processes.support.timing import FAST
 from tests.waiting import until
 
 

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from tests.cli.test_schema import Project
-from tests.cli.test_schema import project as project
+from tests.cli.project import Project
+from tests.cli.project import project as project
 from tests.services.operations.post_office import BROKEN, PASSWORD, reset
-from tests.services.operations.test_tasks import counts, messages, post
+from tests.services.operations.task_status import counts, messages, post
 from tests.waiting import until
 
 OFFICE = "from tests.services.operations.post_office import Office as Shop"

@@ -21,7 +21,7 @@ from mosaik.storage.backup.format import read_header
 from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.framework.store import EngineStore
 from mosaik.transport.identity import Identity
-from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
+from tests.admin.logs import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import corrupt_entries, lose_last_segment, lose_log, make_store, run_json
 from tests.storage.stores import url_of
 from tests.storage.support import PEER, entries, identity

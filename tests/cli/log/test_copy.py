@@ -15,9 +15,10 @@ import pytest
 
 from mosaik.admin.copy import copy_log
 from mosaik.cli import main
-from mosaik.storage import GroupLog, Store, open_existing, open_storage
-from mosaik.storage.backup.format import LogHeader, read_header
-from tests.admin.test_copy_and_backup import IDENTITY, bootstrapped
+from mosaik.storage import Store, open_storage
+from mosaik.storage.backup.format import LogHeader
+from tests.admin.logs import IDENTITY, bootstrapped
+from tests.cli.log.copies import SERVERS, Capsys, content
 from tests.cli.stores import corrupt_entries, lose_last_segment, lose_log, make_store, run_json
 from tests.storage.backends import example_plugin
 from tests.storage.stores import url_of
@@ -26,8 +27,6 @@ from tests.storage.support import OTHER, PEER, entries, identity
 if TYPE_CHECKING:
     from tests.storage.backends.sql.servers import ServerUnderTest
 
-Capsys = pytest.CaptureFixture[str]
-SERVERS = ["postgres", "mariadb"]
 BACKENDS = ["sqlite", "lmdb", "rocksdb", "file", *SERVERS]
 Where = Callable[[str, Path], str]
 
@@ -64,12 +63,6 @@ def where() -> Iterator[Where]:
     yield url
     for each in subjects.values():
         each.close()
-
-
-def content(url: str) -> tuple[LogHeader, list[bytes]]:
-    with closing(open_existing(url)) as store:
-        log: GroupLog[Any] = store.log(IDENTITY)
-        return read_header(IDENTITY, log), [each.sealed for each in log.get_range(0, 9999)]
 
 
 @pytest.mark.slow_variants

@@ -12,7 +12,7 @@ from mosaik.cli import main
 from mosaik.cli.output import format_fields, printable
 from mosaik.storage import open_storage
 from mosaik.storage.framework.open import StoreLock
-from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
+from tests.admin.logs import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import lose_last_segment, make_store, run_json
 from tests.platforms import needs_posix
 from tests.storage.stores import place_of

@@ -14,8 +14,8 @@ from mosaik.errors import UnexpectedStore
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_existing
 from mosaik.storage.data_dir.store_check import StoreCheck
-from tests.admin.test_copy_and_backup import IDENTITY
-from tests.cli.log.test_copy import SERVERS, Capsys, content
+from tests.admin.logs import IDENTITY
+from tests.cli.log.copies import SERVERS, Capsys, content
 from tests.cli.stores import make_store, run_json
 from tests.storage.stores import require, url_of
 

@@ -28,7 +28,7 @@ from mosaik.storage.backup.format import LogHeader, read_header
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
 from mosaik.testing import read_log
-from tests.admin.test_copy_and_backup import HEADER, run_inline
+from tests.admin.logs import HEADER, run_inline
 from tests.cli.pruned import CLUSTER_ID, LAST, TIME_MS, Node, spoil
 from tests.cli.stores import corrupt_entries, run_json
 from tests.storage.snapshots.s3_server import s3_url, serve_s3

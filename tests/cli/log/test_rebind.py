@@ -22,21 +22,9 @@ from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.tickets import Es256SigningKey
 from mosaik.transport.identity import Identity
+from tests.cli.log.stopped_node import SETTINGS, StoppedNode
 from tests.storage.durability.restarts import KEY, add
 from tests.storage.stores import require
-
-SETTINGS = """
-[network]
-name = "test"
-data_dir = "node"
-[storage]
-url = '{storage}'
-[group]
-key_file = '{key}'
-machine = "mosaik.machines:Counter"
-[consensus]
-heartbeat_interval = {heartbeat}
-"""
 
 
 def test_rebind_keeps_log_across_changed_parameter(
@@ -160,32 +148,6 @@ def test_rebind_refuses_machine_that_cannot_decode_log(
     settings.write_text(text)
     assert main(["log", "rebind", "--config", str(settings)]) == 0
     assert "already" in capsys.readouterr().out
-
-
-class StoppedNode:
-    """A stopped node whose configuration changed after it wrote its log, to a store given by URL."""
-
-    def __init__(self, directory: Path, storage: str, *, at: str | None = None) -> None:
-        key_file, self.settings = directory / "group.key", directory / "mosaik.toml"
-        key = GroupKey.generate()
-        key.write_file(key_file)
-        identity = Identity.in_directory(directory / "node")
-        group = GroupConfig(key, ConsensusConfig(), Counter().signature())
-        self.log = LogIdentity(
-            group=group.group_id,
-            peer=identity.peer,
-            key=key.fingerprint,
-            components=group.components,
-        )
-        store = open_storage(at or storage, peer=identity.peer)
-        store.log(self.log).append([seal(EntryKind.COMMAND, 1, 1, 0, b"x", 0)])
-        store.close()
-        identity.close()
-        text = SETTINGS.format(storage=storage, key=key_file, heartbeat=0.25)
-        self.settings.write_text(text)
-
-    def rebind(self, *arguments: str) -> int:
-        return main(["log", "rebind", *arguments, "--config", str(self.settings)])
 
 
 def test_rebind_does_not_create_missing_store(

@@ -20,7 +20,7 @@ from mosaik.cli.log.dump import decode_payload, format_payload
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.storage import open_storage
 from mosaik.storage.backup.format import read_header
-from tests.admin.test_copy_and_backup import IDENTITY
+from tests.admin.logs import IDENTITY
 from tests.cli.stores import corrupt_entries, lose_log, make_store, run_json
 from tests.storage.support import PEER, entries, identity
 

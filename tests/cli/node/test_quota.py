@@ -20,8 +20,7 @@ from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.store import Store
 from mosaik.testing import Cluster
 from tests.groups.fakes import KEY, FakeStore, World, fast
-from tests.machines.test_key_value import apply
-from tests.machines.test_key_value_imports import restored
+from tests.machines.key_value_calls import apply, restored
 from tests.planting import Change, edits
 from tests.platforms import needs_linux
 from tests.waiting import until

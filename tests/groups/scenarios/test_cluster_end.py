@@ -11,9 +11,9 @@ from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency, GroupKey
 from mosaik.machines import Counter
 from mosaik.services.status.build import build_report
+from tests.groups.counters import close_all, join, settle
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.test_group import close_all, join, settle
-from tests.replica.log.test_storage_faults import Fault
+from tests.replica.log.store_faults import Fault
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")

@@ -14,8 +14,8 @@ from mosaik.errors import GroupTerminated
 from mosaik.groups import Group, Observer
 from mosaik.machines import Counter
 from mosaik.replica.bonds.bond import Bond, BondEvent
+from tests.groups.counters import CounterGroup, close_all, join, settle
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, join, settle
 from tests.waiting import turns, until
 
 #: Long timeouts ensure that the planned election is the only one.

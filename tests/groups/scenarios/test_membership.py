@@ -9,8 +9,8 @@ import pytest
 
 from mosaik.errors import ConfigError, GroupTerminated
 from mosaik.machines import Counter
+from tests.groups.counters import CounterGroup, close_all, formed, join, voters
 from tests.groups.fakes import KEY, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
 from tests.waiting import until
 
 #: A timeout, in seconds, that no test reaches.

@@ -23,8 +23,8 @@ from mosaik.replica.calls.results import Pending
 from mosaik.replica.requests.reads import ReadQueue
 from tests.client.processes import Clients, with_clients
 from tests.coordination.cluster import Cluster
-from tests.groups.test_key_limits import joined
-from tests.groups.test_session import start, value
+from tests.groups.counters import joined
+from tests.groups.simulated_calls import start, value
 from tests.simulation.world.node import SimNode
 
 LEASE = 0.5

@@ -6,8 +6,8 @@ import pytest
 
 from mosaik.errors import GroupError
 from mosaik.machines import Counter
+from tests.groups.counters import CounterGroup, close_all, formed, join, voters
 from tests.groups.fakes import World, fast
-from tests.groups.test_group import CounterGroup, close_all, formed, join, voters
 from tests.waiting import until
 
 

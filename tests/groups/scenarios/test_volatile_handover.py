@@ -6,8 +6,8 @@ import asyncio
 
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
+from tests.groups.counters import join, voters
 from tests.groups.fakes import FakeStore, World, fast
-from tests.groups.test_group import join, voters
 from tests.waiting import until
 
 

@@ -8,8 +8,8 @@ from mosaik import Network
 from mosaik.cli.output import format_members
 from mosaik.config import Config
 from mosaik.errors import ConfigError
+from tests.groups.counters import close_all, join
 from tests.groups.fakes import World, fast
-from tests.groups.test_group import close_all, join
 from tests.waiting import until
 
 

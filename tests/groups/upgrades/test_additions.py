@@ -15,13 +15,13 @@ from mosaik.primitives import machine_spec
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
 from mosaik.replica.apply.versions import activation
 from mosaik.replica.apply.versions.activation import Activation
-from mosaik.schema.spec import revision_of
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.additions import NOTE, NOTED, OLD, REFUNDING, STORE_NOTE
+from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import (
     Edit,
     attribute,
     field,
-    method,
     migration,
     release,
     version,
@@ -30,37 +30,10 @@ from tests.groups.upgrades.support import Node, Nodes
 from tests.planting import Change, edits, skips
 from tests.waiting import until
 
-NOTE = field("note: str = ''")
-STORE_NOTE = "self.limit += 1; self.orders['a'] = Order(1, 'gift')"
-OLD, NOTED, REFUNDING = release(), release(NOTE), release(method("refund"))
-
-
-async def run(node: Node, statement: str, key: str | None = None) -> None:
-    await node.group.execute(node.machine.__class__.run(statement), idempotency_key=key)
-
-
-async def read(node: Node, expression: str) -> Any:
-    return await node.group.query(node.machine.__class__.read(expression))
-
-
-def revision(node: Node) -> int | None:
-    return revision_of(node.group._running.host.applier.machine_spec)
-
 
 async def conflict(node: Node) -> str:
     problems = (await node.group.inspect()).problems
     return "".join(each.message for each in problems if each.code == "schemas_differ")
-
-
-async def lead(node: Node, nodes: Nodes) -> None:
-    """Make a node the leader, once all that run are connected."""
-    running = [each for each in nodes if not each.group._running.has_ended]
-    await until(lambda: all(len(list(it.group.bonds())) == len(running) - 1 for it in running))
-    await run(node, "pass")
-    if (leader := await node.group.when().leader_elected()) != node.peer:
-        (other,) = (each for each in running if each.peer == leader)
-        await other.group.transfer_leadership(node.peer)
-    await run(node, "pass")
 
 
 ADDITIONS: dict[str, tuple[Edit, str, str]] = {

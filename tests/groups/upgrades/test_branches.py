@@ -3,9 +3,10 @@
 import pytest
 
 from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
+from tests.groups.upgrades.additions import OLD
+from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import attribute, field, release
 from tests.groups.upgrades.support import Nodes
-from tests.groups.upgrades.test_additions import OLD, lead, read, run
 
 #: How to add it, how to store its default, and how to read it.
 PARTS = {

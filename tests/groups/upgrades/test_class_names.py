@@ -6,19 +6,9 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import Edit, attribute, release
-from tests.groups.upgrades.test_defaults import Harness, read, run
-
-
-def with_class(text: str, line: str) -> tuple[Edit, Edit]:
-    return ("class Shop(", f"{text}\n\nclass Shop("), attribute(line)
-
-
-def status(owner: str, *members: str) -> tuple[Edit, Edit]:
-    body = "; ".join(f"{name} = {name!r}" for name in members)
-    text = f"class {owner}:\n    class Status(Enum): {body}"
-    return with_class(text, f"of_{owner}: dict[str, {owner}.Status] = {{}}")
-
+from tests.groups.upgrades.class_edits import status, with_class
+from tests.groups.upgrades.harness_calls import Harness, read, run
+from tests.groups.upgrades.releases import attribute, release
 
 SALE, TIER = ("Order", "Sale"), ("Plan", "Tier")
 REFUND = with_class("@dataclass\nclass Refund:\n    cents: int", "refunds: list[Refund] = []")

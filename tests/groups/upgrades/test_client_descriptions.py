@@ -4,10 +4,10 @@ import pytest
 
 from mosaik.client import schemas
 from mosaik.errors import GroupMismatch, VersionNotInForce
-from tests.groups.upgrades.test_calls import rollout
+from tests.groups.upgrades.rollout import rollout
 from tests.planting import returns
 from tests.schema.calls.support import release
-from tests.schema.test_roles import large_release
+from tests.schema.sized_releases import large_release
 
 SOURCE = """
 Speed = enum.Enum("Speed", "SLOW FAST")

@@ -3,13 +3,12 @@
 import pytest
 
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
+from tests.groups.upgrades.class_edits import declared, status
+from tests.groups.upgrades.harness_calls import deploy, read, run, started
+from tests.groups.upgrades.indexes import BY_CENTS, TWINS, UNIQUE
+from tests.groups.upgrades.member_calls import run as run_on
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
 from tests.groups.upgrades.support import Nodes
-from tests.groups.upgrades.test_additions import run as run_on
-from tests.groups.upgrades.test_class_names import status
-from tests.groups.upgrades.test_defaults import read, run
-from tests.groups.upgrades.test_indexes import TWINS
-from tests.groups.upgrades.test_narrowing import BY_CENTS, UNIQUE, declared, deploy, started
 
 MODEL = "@dataclass\nclass Order", "class Order(pydantic.BaseModel, extra='allow')"
 COUNT, RETIRED = field("count: int = 0"), field("count: Annotated[int, Retired()] = 0")

@@ -10,6 +10,7 @@ from mosaik.machines.machine.evaluation.conversion import PendingConversion
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.sweeps import planning
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
     Edit,
     attribute,
@@ -20,7 +21,6 @@ from tests.groups.upgrades.releases import (
     version,
 )
 from tests.groups.upgrades.support import Nodes
-from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import Change, edits, returns
 
 CLASSES: Final = (

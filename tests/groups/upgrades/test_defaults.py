@@ -14,19 +14,9 @@ from mosaik.machines.machine.replication import spec_builder
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import attribute, field, release, version
 from tests.planting import Change, edits, returns
-
-Harness = MachineHarness[Any]
-
-
-def run(harness: Harness, statement: str) -> None:
-    harness.execute(harness.machine.__class__.run(statement))
-
-
-def read(harness: Harness, expression: str) -> Any:
-    return harness.query(harness.machine.__class__.read(expression))
-
 
 ATTRIBUTES = {
     "number": ("int", "1", "2"),

@@ -7,12 +7,13 @@ import pytest
 from mosaik.errors import ConfigError, DuplicateKey, QueryOffline, VersionNotInForce
 from mosaik.groups import Consistency
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.additions import OLD
+from tests.groups.upgrades.indexes import TWINS
+from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
 from tests.groups.upgrades.support import Nodes
-from tests.groups.upgrades.test_additions import OLD, lead, read, run
 
 MARK = "IndexOf('orders', 'cents', unique=True)"
-TWINS = "self.orders.update(a=Order(1), b=Order(1))"
 
 
 def index(marks: str = MARK) -> Edit:

@@ -18,7 +18,8 @@ from mosaik.machines.machine.views.elements import Elements
 from mosaik.services.status import build_report
 from mosaik.state.attributes import Attributes
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades import test_additions as group
+from tests.groups.upgrades import member_calls as group
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
     Edit,
     attribute,
@@ -29,7 +30,6 @@ from tests.groups.upgrades.releases import (
     version,
 )
 from tests.groups.upgrades.support import Node, Nodes, record_without_sweeping
-from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import Change, edits, returns
 from tests.waiting import until
 

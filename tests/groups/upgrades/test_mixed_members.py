@@ -26,9 +26,9 @@ from mosaik.services import leadership
 from mosaik.services.operations.recorded_schema import find_misfit
 from mosaik.services.purge.member import purger_of
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.member_calls import lead, problems, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
 from tests.groups.upgrades.support import Node, Nodes
-from tests.groups.upgrades.test_additions import lead, read, revision, run
 from tests.planting import Change, edits, returns, skips
 from tests.waiting import until
 
@@ -44,12 +44,6 @@ DAILY = (
 OLD, NEW = release(ADD), release(ADD, *DAILY, method("refund"))
 WIDE, NARROW = (release(ADD, field(f"city: {each} = ''")) for each in ("str | None", "str"))
 STORE_NONE = "self.orders['a'] = Order(1, None)"
-_OURS = ("calls_waiting", "calls_refused", "code_cannot_read")
-
-
-async def problems(node: Node) -> dict[str, str]:
-    found = (await node.group.inspect()).problems
-    return {each.code: each.severity for each in found if each.code in _OURS}
 
 
 def term(node: Node) -> int:

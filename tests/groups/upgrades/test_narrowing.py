@@ -17,27 +17,11 @@ from mosaik.schema.change import Verdict
 from mosaik.schema.history import History
 from mosaik.schema.model import Attribute, Schema
 from mosaik.schema.verdicts import judge
-from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import Edit, attribute, field, release, version
-from tests.groups.upgrades.test_defaults import Harness, read, run
+from tests.groups.upgrades.class_edits import declared
+from tests.groups.upgrades.harness_calls import Harness, deploy, read, run, started
+from tests.groups.upgrades.indexes import BY_CENTS, UNIQUE
+from tests.groups.upgrades.releases import Edit, attribute, field, version
 from tests.planting import Change, edits, returns, skips
-
-IMPORTS = "import deque", "import defaultdict, deque\nimport enum, pydantic"
-
-
-def declared(line: str) -> Edit:
-    return "class Plan", f"{line}\n\nclass Plan"
-
-
-def started(statement: str, *changes: Edit) -> Harness:
-    harness: Harness = MachineHarness(release(IMPORTS, *changes))
-    run(harness, statement)
-    return harness
-
-
-def deploy(harness: Harness, *changes: Edit, rollout: bool = False) -> None:
-    harness.restart(release(IMPORTS, *changes), rollout=rollout)
-
 
 READS = ["self.it['a']", "[*self.it.values()]", "dict(self.it)", "self.it.copy()"]
 
@@ -173,10 +157,6 @@ def test_use_enum_values_may_only_be_added_and_only_if_members_equal_values(base
         deploy(harness, *old, model)
     with pytest.raises(ConfigError, match="use_enum_values"):
         deploy(harness, *old, *([model] if base == "Enum" else []))
-
-
-BY_CENTS = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
-UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")
 
 
 def test_leader_maintains_the_recorded_index_whatever_it_declares() -> None:

@@ -14,9 +14,10 @@ from mosaik.errors import ConfigError, GroupMismatch, GroupTerminated, VersionNo
 from mosaik.replica.bonds.quiescence import Quiescence
 from mosaik.replica.identity.config import Observer
 from mosaik.schema.spec import call_defaults_of
+from tests.groups.upgrades.additions import NOTED, OLD, STORE_NOTE
+from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import V1, Node, Nodes
-from tests.groups.upgrades.test_additions import NOTED, OLD, STORE_NOTE, lead, read, revision, run
 from tests.replica.snapshots.harness import force_new_cluster, running
 from tests.waiting import until
 

@@ -10,7 +10,7 @@ from mosaik.schema.calls.retired import recorded_calls
 from mosaik.state_machine.protocol.state_machine import result_codec_of
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
-from tests.groups.upgrades.test_calls import UNTIL_TIMER, rollout
+from tests.groups.upgrades.rollout import UNTIL_TIMER, rollout
 from tests.schema.calls.support import release
 
 SOURCE = """

@@ -17,7 +17,7 @@ from mosaik.schema.calls.adapter import Adapter
 from mosaik.services.server.service import ClientService
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error
-from tests.groups.upgrades.test_calls import UNTIL_TIMER, assert_refused, rollout
+from tests.groups.upgrades.rollout import UNTIL_TIMER, assert_refused, rollout
 from tests.planting import Change, edits, returns, skips
 from tests.schema.calls.support import release
 

@@ -11,7 +11,7 @@ from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.replica.requests import queue
 from mosaik.replica.requests.session import OwnSession
-from tests.groups.upgrades.test_calls import Rollout, rollout
+from tests.groups.upgrades.rollout import Rollout, rollout
 from tests.planting import Change, edits
 from tests.schema.calls.support import release
 

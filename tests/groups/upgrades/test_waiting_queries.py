@@ -14,10 +14,9 @@ from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.replica.apply.versions.deferral import Deferrals
 from mosaik.replica.requests.reads import ReadQueue
 from tests.groups.fakes import KEY, World
+from tests.groups.upgrades.member_calls import lead, problems, read, run
 from tests.groups.upgrades.releases import attribute, release
 from tests.groups.upgrades.support import Node, Nodes
-from tests.groups.upgrades.test_additions import lead, read, run
-from tests.groups.upgrades.test_mixed_members import problems
 from tests.planting import Change, edits, returns
 from tests.waiting import until
 

@@ -15,7 +15,8 @@ from mosaik import Machine, Rejected, command, query
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import ApplyContext, Map
 from mosaik.testing import MachineHarness, SnapshotDiffers, StateChanged, assert_snapshot_equivalent
-from tests.machines.machine.test_machine import Seats, SeatsV2
+from tests.machines.machine.digests import digest
+from tests.machines.machine.seats import Seats, SeatsV2
 
 
 class Mixed(Machine, name="mixed"):
@@ -44,14 +45,6 @@ def filled(size: int) -> Mixed:
     machine = Mixed()
     machine.fill(frozenset(f"n{number}" for number in range(size)))
     return machine
-
-
-def digest(machine: Machine) -> bytes:
-    hasher = machine.state_digest()
-    assert hasher is not None
-    for chunk in machine.snapshot():
-        hasher.update(chunk)
-    return hasher.digest()
 
 
 def test_snapshot_is_unaffected_by_later_changes_in_place() -> None:

@@ -10,13 +10,12 @@ import copy
 import functools
 import pickle
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from fractions import Fraction
 from typing import Annotated, Any, ClassVar, Final
 
 import attrs
 import msgspec
-import pydantic
 import pytest
 
 import mosaik
@@ -25,59 +24,7 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
-
-
-@dataclass
-class Booking:
-    who: str
-    extras: list[str] = field(default_factory=list[str])
-
-
-class Taken(Rejected):
-    def __init__(self, seat: str, booking: Booking) -> None:
-        super().__init__(f"{seat} is taken")
-        self.seat = seat
-        self.booking = booking
-
-
-class Seats(Machine, name="seats", rejections=[Taken]):
-    taken: dict[str, Booking] = {}
-
-    @command
-    def reserve(self, seat: str, who: str = "guest") -> Booking:
-        if seat in self.taken:
-            raise Taken(seat, self.taken[seat])
-        self.taken[seat] = Booking(who)
-        return self.taken[seat]
-
-    @command
-    def add(self, seat: str, *, extra: str) -> int:
-        self.taken[seat].extras.append(extra)
-        return self.context.time_ms
-
-    @query
-    def booking(self, seat: str) -> Booking | None:
-        return self.taken.get(seat)
-
-
-class SeatsV2(Seats, version=2):
-    count: int = 0
-
-    @command
-    def reserve(
-        self, seat: str, who: str = "guest", meal: Annotated[str, Since(2)] = ""
-    ) -> Booking:
-        booking = super().reserve(seat, who)
-        booking.extras += [meal] if meal else []
-        self.count += self.context.version >= 2
-        return booking
-
-    @command(since=2)
-    def release(self, seat: str) -> None:
-        self.count -= self.taken.pop(seat, None) is not None
-
-    def migrate(self, version: int) -> None:
-        self.count = len(self.taken)
+from tests.machines.machine.seats import Booking, Guest, Seats, SeatsV2, Taken
 
 
 def cell_of(kind: Any) -> Any:
@@ -94,10 +41,6 @@ def cell_of(kind: Any) -> Any:
             return value in self.values
 
     return Cell
-
-
-class Guest(pydantic.BaseModel):
-    name: str
 
 
 @attrs.define
@@ -388,7 +331,7 @@ BAD_BODIES: Final = {
 def test_invalid_declaration_fails_when_the_class_is_defined(body: str) -> None:
     source = "class Bad(Seats, version=2):\n    " + body.replace("\n", "\n    ")
     with pytest.raises(ConfigError, match=BAD_BODIES[body]):
-        exec(source, {**globals(), "Fraction": Fraction})
+        exec(source, {**globals(), "Annotated": Annotated, "Fraction": Fraction, "Since": Since})
 
 
 def test_later_version_adds_commands_and_arguments_without_marks() -> None:

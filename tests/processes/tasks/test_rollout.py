@@ -18,8 +18,8 @@ import pytest
 
 from mosaik._system.ports import free_ports
 from tests.blocking.support import until
-from tests.cli.node.host.test_rollout import config_for, wait_until_healthy
-from tests.cli.node.host.test_supervisor import TIMEOUT, Host, needs_signals
+from tests.cli.node.host.guide import config_for, wait_until_healthy
+from tests.cli.node.host.supervised import TIMEOUT, Host, needs_signals
 
 LEAD: Final = float(os.environ.get("MOSAIK_TEST_LEAD", "0"))
 #: Each run enqueues the next, and has one attempt. `importing` imports a module anew in each run.

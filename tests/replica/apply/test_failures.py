@@ -26,10 +26,11 @@ from mosaik import (
 from mosaik.coordination import watch
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.testing import Cluster, assert_replicas_agree
+from tests.groups.counters import close_all
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.groups.test_group import close_all
 from tests.replica.snapshots import harness
 from tests.replica.snapshots.harness import AnyGroup, running
+from tests.replica.troubles import problems_of
 from tests.waiting import turns, until
 
 
@@ -131,10 +132,6 @@ async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with
         events = aiter(watch(group, "item", since=0))
         assert [(await anext(events)).value for _ in range(3)] == [1, 2, 3]
     assert sum(each.exc_info is not None for each in caplog.records) == 1  # one per kind and second
-
-
-async def problems_of(group: AnyGroup) -> dict[str, str]:
-    return {each.code: each.message for each in (await group.inspect()).problems}
 
 
 async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed_code(

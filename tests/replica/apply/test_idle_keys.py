@@ -9,7 +9,7 @@ from mosaik.machines import Counter
 from mosaik.replica.apply.idle_keys import IdleExpiry
 from mosaik.replica.sessions.keys import pages
 from tests.client.processes import with_clients
-from tests.groups.test_session import start
+from tests.groups.simulated_calls import start
 from tests.planting import skips
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from mosaik.errors import ConfigError, InvalidTicket
+from mosaik.errors import ConfigError
 from mosaik.groups import Bond, Group
 from mosaik.machines import NoOp
 from mosaik.primitives.ids import Digest
@@ -25,11 +25,11 @@ from mosaik.replica.identity.config import GroupConfig
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey
 from mosaik.transport import CloseReason
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.replica.bonds.test_bond import bonded, closed, start
-from tests.replica.bonds.test_peer_search import publish_fake_members
+from tests.replica.bonds.bonding import bonded, closed, start
+from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
+from tests.replica.bonds.fake_members import publish_fake_members
 from tests.waiting import leave_time, turns, until
 
-CLASS = Digest("a class of tickets for tests")
 CONFIG = fast()
 
 
@@ -41,42 +41,6 @@ class Clock:
 
     def time(self) -> float:
         return self.now
-
-
-class DatedValidator:
-    """A validator for tickets of the form "peer start end". It can revoke tickets."""
-
-    def __init__(self) -> None:
-        self.calls = 0
-        self.refused: set[bytes] = set()
-        self.watchers: list[Any] = []
-
-    @property
-    def class_(self) -> Digest:
-        return CLASS
-
-    @property
-    def signature(self) -> Digest:
-        return Digest("dated")
-
-    def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
-        self.calls += 1
-        peer, _, times = data.partition(b" ")
-        begins, ends = (float(each) for each in times.split())
-        if peer != entry.peer.hex().encode() or data in self.refused:
-            raise InvalidTicket("wrong peer, or revoked")
-        if now < begins:
-            raise InvalidTicket("not valid yet", retry_at=begins)
-        return Expiration.at(ends)
-
-    def watch(self, changed: Any) -> Any:
-        self.watchers.append(changed)
-        return lambda: self.watchers.remove(changed)
-
-    def rotate(self, *refused: Ticket) -> None:
-        self.refused = {ticket.data for ticket in refused}
-        for watcher in self.watchers:
-            watcher()
 
 
 def ticket(node: FakeNode, ends: float, begins: float = 0.0) -> Ticket:

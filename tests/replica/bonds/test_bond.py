@@ -12,83 +12,27 @@ import pytest
 
 from mosaik.consensus import Envelope
 from mosaik.consensus.messages import Target, TimeoutNow
-from mosaik.errors import DialError, GroupTerminated, LinkClosed
-from mosaik.groups import Bond, Bonds, Group, GroupConfig, GroupKey
-from mosaik.machines import NoOp
+from mosaik.errors import DialError, GroupTerminated
+from mosaik.groups import Bond, Bonds, GroupKey
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Replica
 from mosaik.replica.bonds.handshake import Handshake
-from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
-from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import (
     BondFormed,
     EntryUpdate,
     Forward,
     ForwardAccepted,
     ForwardRefused,
-    HandshakeStart,
     Raft,
     bond_codec,
     control_codec,
     end_codec,
-    start_codec,
 )
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import Multiplexer
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.groups.fakes import KEY, FakeNode, World
+from tests.replica.bonds.bonding import GROUP, bonded, closed, dial, join, start
 from tests.waiting import leave_time, until
-
-CONFIG = fast(max_missed_heartbeats=3)
-GROUP = GroupConfig(KEY, CONFIG, NoOp().signature())
-AnyGroup = Group[Any, Any, Any]
-
-
-def join(node: FakeNode) -> AnyGroup:
-    stage = node.groups.with_key(KEY).with_state_machine(NoOp()).with_log_storage(FakeStore())
-    return stage.with_consensus_config(CONFIG).join()
-
-
-async def bonded(*groups: AnyGroup) -> None:
-    """Wait until every group has a bond with every other."""
-    for group in groups:
-        while len(group.bonds()) < len(groups) - 1:
-            await group.bonds().changed()
-
-
-async def closed(link: Link) -> int:
-    """Wait until the other side closes the link, and return the close code."""
-    try:
-        while True:
-            await link.receive(2 * HANDSHAKE_TIMEOUT)
-    except LinkClosed as error:
-        return error.code
-
-
-async def dial(world: World, target: FakeNode) -> tuple[FakeNode, Link]:
-    """Dial ``target`` from a new node, without a group handshake."""
-    outsider = await world.node()
-    return outsider, await outsider.dial(target.transport.address, target.peer, 1.0)
-
-
-def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> bytes:
-    """Return the first frame of an honest initiator with this key, with ``changes`` applied."""
-    proof = key.proof(
-        binding=link.binding,
-        initiator=node.peer,
-        acceptor=link.remote,
-        by_initiator=True,
-        network=node.network_id,
-        group=GROUP.group_id,
-    )
-    fields: dict[str, Any] = {
-        "network": node.network_id,
-        "group": GROUP.group_id,
-        "proof": proof,
-        "entry": node.entry().raw,
-        "own_group": None,
-        "versions": SUPPORTED,
-    }
-    return start_codec.encode(HandshakeStart(**{**fields, **changes}))
 
 
 async def bond_by_hand(world: World, target: FakeNode) -> tuple[FakeNode, Multiplexer]:

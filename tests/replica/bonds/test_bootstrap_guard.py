@@ -5,18 +5,15 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
-from mosaik import Consistency, GroupMismatch, GroupTerminated, Network
+from mosaik import Consistency, GroupMismatch, GroupTerminated
 from mosaik.config import Config
 from mosaik.discovery import DiscoveryConfig
 from mosaik.errors import DialCause, DialError, LinkClosed
-from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Observer
+from mosaik.groups import GroupConfig, GroupKey, Observer
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.replica.bonds.comparison import Comparisons
@@ -24,71 +21,18 @@ from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.wire import PROTOCOL, Comparison, comparison_codec
 from mosaik.replica.identity.key import KeyRing
 from mosaik.tickets import Ticket
-from mosaik.transport import CloseReason, Link, MemoryHub
+from mosaik.transport import CloseReason, Link
 from mosaik.transport.dial_errors import combine_errors
 from tests.groups.fakes import KEY, FakeStore, fast
 from tests.internals import discovery_of
-from tests.replica.identity.test_config import KIND, Validator
+from tests.replica.bonds.discovering import AnyGroup, Nodes, has_log, nodes
+from tests.replica.identity.validator import KIND, Validator
 from tests.waiting import leave_time, until
 
-AnyGroup = Group[Any, Any, Any]
+__all__ = ["nodes"]
+
 #: Several times the bootstrap delay of `fast`.
 LONG_ENOUGH = 0.4
-
-
-class Nodes:
-    """Real networks with real discovery, over the memory transport."""
-
-    def __init__(self, stack: AsyncExitStack) -> None:
-        self.hub = MemoryHub()
-        self._stack = stack
-
-    async def start(self, *bootstrap: Network | str, ticket: bytes = b"", **more: Any) -> Network:
-        addresses = [each if isinstance(each, str) else each.addresses[0] for each in bootstrap]
-        more = {"identity": SecretKey.generate(), "transport": self.hub.bind, **more}
-        network = await self._stack.enter_async_context(
-            Network("test", bootstrap=addresses, **more)
-        )
-        if ticket:
-            network.discovery().add_ticket(Ticket(KIND, ticket))
-        return network
-
-    def join(
-        self,
-        network: Network,
-        config: ConsensusConfig | None = None,
-        *,
-        requires: bytes = b"",
-        store: Any = "memory",
-        machine: Any = None,
-    ) -> AnyGroup:
-        stage = network.groups().with_key(KEY).with_consensus_config(config or fast())
-        if requires:
-            stage = stage.require_ticket(Validator(requires))
-        group: AnyGroup = (
-            stage.with_state_machine(machine or Counter()).with_log_storage(store).join()
-        )
-        self._stack.push_async_callback(group.close)
-        return group
-
-    async def running(self, config: ConsensusConfig | None = None, **more: Any) -> AnyGroup:
-        """Start a one-node group and count to 7. Its node becomes `first`."""
-        self.first = await self.start(ticket=more.get("requires", b""))
-        group = self.join(self.first, config, **more)
-        await group.when().online()
-        await group.execute(Counter.Increment(7))
-        return group
-
-
-@pytest_asyncio.fixture
-async def nodes() -> AsyncIterator[Nodes]:
-    async with AsyncExitStack() as stack:
-        yield Nodes(stack)
-
-
-def has_log(group: AnyGroup) -> bool:
-    view = group._running.view
-    return view is not None and bool(view.cluster_id)
 
 
 async def refusal(group: AnyGroup) -> GroupMismatch:

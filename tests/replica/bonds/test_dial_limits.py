@@ -8,30 +8,13 @@ from typing import Any
 import pytest
 
 from mosaik.errors import DialError
-from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.machines import Counter
 from mosaik.primitives.ids import PeerId
 from mosaik.replica.bonds import bootstrap_guard, connection
 from mosaik.replica.bonds.mesh import Mesh
 from mosaik.transport import Link
-from tests.groups.fakes import FakeNode, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup
+from tests.groups.fakes import World, fast
+from tests.replica.bonds.many_groups import join_many
 from tests.waiting import leave_time, until
-
-
-def join_many(
-    nodes: list[FakeNode], count: int, config: ConsensusConfig, first: int = 0
-) -> list[CounterGroup]:
-    """Join ``count`` groups, numbered from ``first``, on each of the nodes."""
-    return [
-        node.groups.with_key(GroupKey.from_secret(f"group {number} of many on the same nodes"))
-        .with_state_machine(Counter())
-        .with_log_storage(FakeStore())
-        .with_consensus_config(config)
-        .join()
-        for number in range(first, first + count)
-        for node in nodes
-    ]
 
 
 @pytest.mark.slow

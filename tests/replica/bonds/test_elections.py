@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.groups.fakes import World, fast
-from tests.replica.bonds.test_dial_limits import join_many
+from tests.replica.bonds.many_groups import join_many
 from tests.waiting import leave_time, until
 
 CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10_000)

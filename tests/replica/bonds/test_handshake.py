@@ -15,7 +15,7 @@ from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.transport.contract import CloseReason, Link
 from tests.groups.fakes import KEY, FakeNode, World
-from tests.replica.bonds.test_bond import GROUP, AnyGroup, closed, dial, join
+from tests.replica.bonds.bonding import GROUP, AnyGroup, closed, dial, handshake_reply, join
 
 
 class FakeAcceptor:
@@ -40,18 +40,6 @@ class FakeAcceptor:
         code = await closed(link)
         if not self.code.done():
             self.code.set_result(code)
-
-
-def handshake_reply(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) -> bytes:
-    proof = key.proof(
-        binding=link.binding,
-        initiator=link.remote,
-        acceptor=node.peer,
-        by_initiator=False,
-        network=node.network_id,
-        group=GROUP.group_id,
-    )
-    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, SUPPORTED))
 
 
 async def outcome(world: World, answer: Callable[[FakeNode, Link], bytes]) -> tuple[int, AnyGroup]:

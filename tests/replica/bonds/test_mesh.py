@@ -10,7 +10,7 @@ from mosaik.errors import DialError
 from mosaik.primitives.ids import PeerId
 from mosaik.transport import CloseReason, Link
 from tests.groups.fakes import World
-from tests.replica.bonds.test_bond import GROUP, bonded, closed, dial, join, start
+from tests.replica.bonds.bonding import GROUP, bonded, closed, dial, join, start
 from tests.waiting import leave_time, turns, until
 
 

@@ -15,8 +15,7 @@ from mosaik.replica.driver import Driver
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import HEADER, WHOLE
 from tests.groups.fakes import KEY, FakeNode, World
-from tests.replica.bonds.test_bond import GROUP, join, start
-from tests.replica.bonds.test_handshake import handshake_reply
+from tests.replica.bonds.bonding import GROUP, handshake_reply, join, start
 from tests.waiting import until
 
 

@@ -7,13 +7,13 @@ import time
 
 import pytest
 
-from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
-from mosaik.primitives.ticket import Ticket
 from mosaik.replica.bonds.dialer import FAILURE_DELAY, MAX_ATTEMPTS
 from mosaik.transport import Link
 from tests.groups.fakes import FakeNode, World
-from tests.replica.bonds.test_bond import GROUP, AnyGroup, bonded, join
+from tests.replica.bonds.bonding import GROUP, AnyGroup, bonded, join
+from tests.replica.bonds.fake_members import publish_fake_members
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
@@ -44,28 +44,6 @@ class DialRecorder:
             raise AssertionError
         finally:
             self.now -= 1
-
-
-def publish_fake_members(
-    world: World,
-    size: int,
-    *addresses: str,
-    group: Digest = GROUP.group_id,
-    tickets: tuple[Ticket, ...] = (),
-) -> None:
-    """Publish ``size`` entries with new identities that all list the group."""
-    now = int(time.time() * 1000)
-    for _ in range(size):
-        secret = SecretKey.generate()
-        entry = PeerEntry(
-            network=world.network,
-            version=PeerVersion(now, now),
-            peer=secret.peer,
-            addresses=addresses,
-            groups=frozenset({group}),
-            tickets=tickets,
-        )
-        world.put(entry.sign(secret))
 
 
 async def until_busy(dials: DialRecorder) -> None:

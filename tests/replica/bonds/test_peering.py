@@ -14,11 +14,11 @@ from mosaik.replica.bonds import peering
 from mosaik.replica.bonds.mesh import Mesh
 from mosaik.replica.bonds.wire import Goodbye, bond_codec
 from mosaik.transport import CloseReason
+from tests.groups.counters import CounterGroup
 from tests.groups.fakes import FakeNode, World, fast
-from tests.groups.test_group import CounterGroup
 from tests.internals import bonds_of
-from tests.replica.bonds.test_bond import GROUP, closed, join, start
-from tests.replica.bonds.test_dial_limits import join_many
+from tests.replica.bonds.bonding import GROUP, closed, join, start
+from tests.replica.bonds.many_groups import join_many
 from tests.waiting import until
 
 CONFIG = fast(bootstrap_expect=2, election_timeout=5.0, max_missed_heartbeats=1000)

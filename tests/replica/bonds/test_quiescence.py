@@ -15,9 +15,9 @@ from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
 from mosaik.replica.bonds.connection import SharedConnection
 from mosaik.replica.bonds.quiescence import Quiescence
+from tests.groups.counters import CounterGroup
 from tests.groups.fakes import FakeNode, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup
-from tests.replica.bonds.test_dial_limits import join_many
+from tests.replica.bonds.many_groups import join_many
 from tests.waiting import leave_time, until
 
 #: Bonds never time out here, so that only the wake-up rule can end a quiescence.

@@ -26,7 +26,7 @@ from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
-from tests.replica.bonds.test_bootstrap_guard import AnyGroup, Nodes, has_log, nodes
+from tests.replica.bonds.discovering import AnyGroup, Nodes, has_log, nodes
 from tests.storage.stores import require
 from tests.waiting import leave_time, until
 

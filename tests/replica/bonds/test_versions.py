@@ -13,7 +13,7 @@ from mosaik.replica.bonds import handshake, mesh
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
 from tests.groups.fakes import FakeNode, World
-from tests.replica.bonds.test_bond import AnyGroup, join
+from tests.replica.bonds.bonding import AnyGroup, join
 from tests.waiting import until
 
 ID = bytes(32)

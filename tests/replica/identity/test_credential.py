@@ -13,7 +13,7 @@ import pytest
 from mosaik import ConfigError, Credential, GroupKey
 from mosaik._util.secret_file import CREDENTIAL_MARK, holds_credential, write_new_file
 from mosaik.replica.identity.key import read_key_or_credential
-from tests.replica.bonds.test_admission import DatedValidator
+from tests.replica.bonds.dated_tickets import DatedValidator
 
 KEY = GroupKey.from_secret("a group key that issues")
 

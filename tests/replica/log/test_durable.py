@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from mosaik.errors import GroupTerminated, StorageError, StorageLocked, StorageMismatch
-from mosaik.groups import ConsensusConfig, Group, GroupKey
+from mosaik.groups import GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
-from tests.groups.fakes import KEY, fast
+from tests.groups.fakes import fast
+from tests.replica.log.real_stores import join
 
-CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
 DRIVERS = {"sqlite": "sqlite3", "lmdb": "lmdb", "rocksdb": "rocksdict"}
 
 
@@ -23,19 +23,6 @@ def backend(request: pytest.FixtureRequest) -> str:
     if importlib.util.find_spec(DRIVERS[name]) is None:
         pytest.skip(f"{DRIVERS[name]} is not installed")
     return name
-
-
-def join(
-    network: Network, storage: str, key: GroupKey = KEY, config: ConsensusConfig | None = None
-) -> CounterGroup:
-    return (
-        network.groups()
-        .with_key(key)
-        .with_state_machine(Counter())
-        .with_log_storage(storage)
-        .with_consensus_config(config or fast())
-        .join()
-    )
 
 
 async def test_acknowledged_commands_survive_restart(backend: str, tmp_path: Path) -> None:

@@ -37,40 +37,10 @@ from mosaik.replica.requests import queue
 from mosaik.storage import LogIdentity
 from mosaik.storage.backends.memory.store import InMemoryLogStore
 from mosaik.storage.framework.state import LogSlot
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, join, settle
+from tests.groups.counters import close_all, join, settle
+from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.replica.log.store_faults import Fault, formed
 from tests.waiting import until
-
-
-async def formed(
-    world: World, **changes: Any
-) -> tuple[list[FakeNode], list[FakeStore], list[CounterGroup]]:
-    nodes = [await world.node() for _ in range(3)]
-    stores = [FakeStore() for _ in nodes]
-    config = fast(bootstrap_expect=3, **changes)
-    groups = [join(node, store, config) for node, store in zip(nodes, stores, strict=True)]
-    await settle(groups)
-    return nodes, stores, groups
-
-
-class Fault:
-    """A fault that fails the next ``times`` batches that hold entries."""
-
-    def __init__(
-        self, store: FakeStore, error: Callable[[str], StorageError], times: int = 1
-    ) -> None:
-        self.error = error
-        self.left = times
-        self.hit = asyncio.Event()
-        self._loop = asyncio.get_running_loop()
-        store.fail = self.fail
-
-    def fail(self, batch: WriteBatch[Any]) -> Exception | None:
-        if not self.left or not batch.entries:
-            return None
-        self.left -= 1
-        self._loop.call_soon_threadsafe(self.hit.set)
-        return self.error("planted by the test")
 
 
 async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(world: World) -> None:

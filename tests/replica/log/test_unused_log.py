@@ -21,8 +21,8 @@ from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.offline import open_offline
 from mosaik.tickets import Ticket
 from tests.groups.fakes import fast
-from tests.replica.bonds.test_bootstrap_guard import AnyGroup, Nodes, nodes
-from tests.replica.identity.test_config import KIND
+from tests.replica.bonds.discovering import AnyGroup, Nodes, nodes
+from tests.replica.identity.validator import KIND
 from tests.storage.adapter.stores import DictStore
 from tests.storage.stores import require
 from tests.waiting import until

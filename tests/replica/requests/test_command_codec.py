@@ -17,8 +17,8 @@ from mosaik.machines import ApplyContext, Counter, Map, StateMachine
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.replica.requests.command_codec import VALIDATED_PER_TURN, CommandCodec
+from tests.groups.counters import close_all, formed, join
 from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
-from tests.groups.test_group import close_all, formed, join
 
 
 async def test_invalid_command_is_refused_at_call(world: World) -> None:

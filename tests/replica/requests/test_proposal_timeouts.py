@@ -13,8 +13,8 @@ from mosaik.primitives.position import IndexRange
 from mosaik.replica.calls.results import Pending
 from mosaik.replica.requests.batching import MAX_INFLIGHT_BYTES
 from mosaik.replica.requests.request import MAX_BATCH_BYTES
+from tests.groups.counters import join
 from tests.groups.fakes import World
-from tests.groups.test_group import join
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.waiting import until
 

@@ -22,8 +22,8 @@ from mosaik.replica.requests.request import (
     Request,
     resolve_each,
 )
+from tests.groups.counters import join
 from tests.groups.fakes import World
-from tests.groups.test_group import join
 from tests.replica.requests.pipeline_harness import A1, PipelineHarness, outcome
 
 

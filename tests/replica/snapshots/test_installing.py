@@ -21,8 +21,8 @@ from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots.contents import Capture
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
+from tests.replica.scripted import Runtime, ScriptedCore, increments
 from tests.replica.snapshots.harness import ONE, QUICK, VALUE, Gate, Probe
-from tests.replica.test_driver import Runtime, ScriptedCore, increments
 from tests.waiting import until
 
 

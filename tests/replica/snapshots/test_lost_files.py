@@ -20,7 +20,7 @@ from mosaik.replica.log import repair_fetch
 from mosaik.replica.snapshots import contents, restore, transfer
 from mosaik.storage import Store
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.replica.log.test_repair import Engine, Site
+from tests.replica.log.sites import Engine, Site
 from tests.replica.snapshots.harness import ONE, VALUE, corrupt
 from tests.replica.snapshots.members import Member, Members, count_and_prune
 from tests.storage.support import open_disk

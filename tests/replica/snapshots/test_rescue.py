@@ -28,20 +28,20 @@ from mosaik.replica.snapshots.rescue import needs_rescue
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from tests.planting import Change, edits, skips
-from tests.replica.log import test_rolled_back
-from tests.replica.log.test_rolled_back import (
+from tests.replica.log.rollbacks import (
     Cluster,
     Image,
     Member,
     Server,
     assert_lost,
+    cluster,
     count_to,
     images,
+    notice_quickly,
 )
 from tests.waiting import leave_time, until
 
-cluster = test_rolled_back.cluster
-notice_quickly = test_rolled_back.notice_quickly
+__all__ = ["cluster", "notice_quickly"]
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +12,12 @@ import pytest
 
 from mosaik import Consistency
 from mosaik.errors import ApplyError, GroupTerminated, StorageMismatch
-from mosaik.machines import ApplyContext, Counter, LogId
+from mosaik.machines import LogId
 from mosaik.network import Network
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.replica.log import open as opening
 from mosaik.replica.sessions.session_table import CachedResult, Session, SessionTable
+from tests.replica.snapshots.durable_counter import Durable
 from tests.replica.snapshots.harness import (
     ONE,
     VALUE,
@@ -28,38 +28,6 @@ from tests.replica.snapshots.harness import (
     join,
     running,
 )
-
-
-class Durable(Counter):
-    """A counter that records its calls. `restarted` stands in for opening its file again."""
-
-    def __init__(self, value: int = 0, last: LogId | None = None) -> None:
-        super().__init__()
-        self._value, self.last = value, last
-        self.calls: list[str] = []
-
-    def restarted(self) -> Durable:
-        return Durable(self._value, self.last)
-
-    def last_applied(self) -> LogId | None:
-        return self.last
-
-    def apply(self, command: Any, context: ApplyContext) -> int:
-        self.calls.append("apply")
-        self.last = context.log_id
-        return super().apply(command, context)
-
-    def reset(self) -> None:
-        self.calls.append("reset")
-        self._value, self.last = 0, None
-
-    def snapshot(self) -> Iterable[bytes]:
-        return [msgspec.msgpack.encode((self._value, self.last))]
-
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        self.calls.append("restore")
-        (chunk,) = chunks
-        self._value, self.last = msgspec.msgpack.decode(chunk, type=tuple[int, LogId | None])
 
 
 async def count(directory: Path, machine: Durable, *steps: int, **policy: Any) -> Durable:

@@ -16,9 +16,9 @@ from mosaik.replica.snapshots import inventory
 from mosaik.services.backup import online as online_backup
 from mosaik.services.backup.online import stream_group
 from mosaik.storage.backup.checked import check_backup
+from tests.groups.counters import close_all, join
 from tests.groups.fakes import FakeStore, World
-from tests.groups.test_group import close_all, join
-from tests.replica.log.test_storage_faults import Fault, formed
+from tests.replica.log.store_faults import Fault, formed
 from tests.replica.snapshots import harness
 from tests.waiting import until
 

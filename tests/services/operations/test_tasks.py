@@ -10,7 +10,6 @@ import pytest
 
 from mosaik import ConfigError, Group, Network, Operator, blocking
 from mosaik.errors import GroupTerminated, PermissionDenied
-from mosaik.groups import TaskCounts
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication import applied_tasks
 from mosaik.machines.machine.rows.collection import Collection
@@ -22,9 +21,10 @@ from mosaik.services.status import build_report
 from mosaik.testing import Cluster, MachineHarness
 from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.support import AnyGroup, Nodes
-from tests.monitoring.test_metrics import registry_of
+from tests.monitoring.metrics import registry_of
 from tests.replica.snapshots.harness import QUICK, join
 from tests.services.operations.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
+from tests.services.operations.task_status import counts, messages, post
 from tests.waiting import until
 
 
@@ -41,20 +41,6 @@ def nodes(world: World, tmp_path: Path) -> Nodes:
 def operator_of(world: World, nodes: Nodes, role: Any = "operator") -> Operator:
     addresses, key = nodes[0].host.transport.addresses, KEY.issue("ann", role=role)
     return Operator(world.network, bootstrap=addresses, key=key, transport=world.hub.bind)
-
-
-async def post(group: AnyGroup, text: str, queue: str | None = None, after: float = 0.0) -> str:
-    return str((await group.execute(Office.post(text, queue, after))).result)
-
-
-def counts(group: AnyGroup) -> TaskCounts:
-    found = build_report(group._running).tasks
-    assert found is not None
-    return found
-
-
-def messages(group: AnyGroup) -> dict[str, str]:
-    return {each.code: each.message for each in build_report(group._running).problems}
 
 
 async def states(group: AnyGroup | Operator) -> list[str]:

@@ -18,8 +18,8 @@ from mosaik.replica.sessions.purge_state import (
 from mosaik.services.purge.member import Purger, purger_of
 from mosaik.services.purge.progress import report_purge
 from tests.planting import edits, skips
+from tests.replica.snapshots.durable_counter import Durable
 from tests.replica.snapshots.harness import ONE as INCREMENT
-from tests.replica.snapshots.test_resume import Durable
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import MARK, holders
 

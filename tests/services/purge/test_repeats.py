@@ -39,7 +39,7 @@ from mosaik.state_machine.values.result_codec import (
 )
 from tests.client.member import member
 from tests.coordination.cluster import Cluster, simulated
-from tests.groups.test_session import deafen, start
+from tests.groups.simulated_calls import deafen, start
 from tests.planting import Change, edits, returns, skips
 from tests.services.purge.people import MARK
 from tests.simulation.world.node import SimNode

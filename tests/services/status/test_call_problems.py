@@ -21,8 +21,8 @@ from mosaik.services.status.build import describe_to_peer
 from mosaik.state_machine.protocol.call_health import REPORT_SECONDS
 from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.client.member import member
+from tests.groups.counters import close_all, settle
 from tests.groups.fakes import KEY, FakeStore, World, fast
-from tests.groups.test_group import close_all, settle
 from tests.waiting import until
 
 SECRET = "hunter2"

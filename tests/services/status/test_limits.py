@@ -28,7 +28,7 @@ from tests.client.member import KEY, member
 from tests.etcd.support import connect, members
 from tests.groups.fakes import World
 from tests.groups.upgrades.support import AnyGroup, Nodes
-from tests.monitoring.test_metrics import registry_of
+from tests.monitoring.metrics import registry_of
 from tests.waiting import until
 
 

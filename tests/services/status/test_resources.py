@@ -19,11 +19,11 @@ from mosaik.machines.key_value import Put
 from mosaik.services.leadership import _is_ready
 from mosaik.services.status import resources
 from mosaik.services.status.build import describe_to_peer
+from tests.groups.counters import close_all
 from tests.groups.fakes import World
-from tests.groups.test_group import close_all
 from tests.monitoring.endpoint import Vault
 from tests.replica.snapshots.harness import QUICK, join, running
-from tests.services.status.test_status import codes, report_with, three
+from tests.services.status.reports import codes, report_with, three
 from tests.waiting import until
 
 MIB = 1 << 20

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 
 import msgspec
 import pytest
@@ -12,39 +11,16 @@ import pytest
 from mosaik import __version__
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown, StorageFull, StorageUnavailable
-from mosaik.groups import GroupReport
-from mosaik.machines import ApplyContext, Counter
+from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest
 from mosaik.replica import state
 from mosaik.replica.bonds import statuses
 from mosaik.replica.telemetry.activity import MAX_EVENTS, Activity
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
-from tests.groups.test_group import CounterGroup, close_all, join, settle
+from tests.groups.counters import close_all, join
+from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.services.status.reports import SECRET, Broken, codes, report_with, three
 
 ONE = Counter.Increment(1)
-SECRET = "hunter2"
-
-Replica = tuple[FakeNode, FakeStore, CounterGroup]
-
-
-async def three(world: World) -> list[Replica]:
-    """Start three voters whose leader is stable on a loaded machine. The leader comes first."""
-    config = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200)
-    places = [(await world.node(), FakeStore()) for _ in range(3)]
-    replicas = [(node, store, join(node, store, config)) for node, store in places]
-    await settle([group for _, _, group in replicas])
-    return sorted(replicas, key=lambda each: not each[2].is_leader)
-
-
-async def report_with(group: CounterGroup, holds: Callable[[GroupReport], object]) -> GroupReport:
-    async with asyncio.timeout(20):
-        while not holds(report := await group.inspect()):
-            await asyncio.sleep(0.005)  # No event covers a whole report.
-    return report
-
-
-def codes(report: GroupReport) -> list[str]:
-    return [each.code for each in report.problems]
 
 
 async def test_follower_reports_progress_address_and_version_of_every_member(world: World) -> None:
@@ -206,11 +182,6 @@ async def test_report_of_failed_store_keeps_members_and_omits_error_text(world: 
         store.refuse_open = None
         await asyncio.gather(failing, return_exceptions=True)
         await report_with(group, lambda each: not each.problems)
-
-
-class Broken(Counter):
-    def apply(self, command: Counter.Increment | Counter.Reset, context: ApplyContext) -> int:
-        raise ValueError(SECRET)
 
 
 async def test_report_of_ended_group_names_the_error_but_no_application_data(world: World) -> None:

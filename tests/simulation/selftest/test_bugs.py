@@ -15,9 +15,7 @@ from tests.simulation.bugs.search import (
     scenario,
 )
 from tests.simulation.runner import scenario_for_seed
-from tests.simulation.selftest.test_coordination import COORDINATION_SEEDS
-from tests.simulation.selftest.test_machine import MACHINE_SEEDS
-from tests.simulation.selftest.test_seeds import PARTS, SEEDS
+from tests.simulation.selftest.seed_counts import COORDINATION_SEEDS, MACHINE_SEEDS, PARTS, SEEDS
 
 _passed: list[tuple[int, Scenario]] = []
 

@@ -19,8 +19,7 @@ from tests.simulation.runner import (
     scenario_for_seed,
 )
 from tests.simulation.scenario import CLIENT_FAULTS
-
-COORDINATION_SEEDS = 4
+from tests.simulation.selftest.seed_counts import COORDINATION_SEEDS
 
 
 @pytest.mark.slow

@@ -12,8 +12,7 @@ import pytest
 from tests.simulation import Summary, run_seed
 from tests.simulation.cli import main
 from tests.simulation.runner import MIN_MACHINE_COVERAGE, replay_command, scenario_for_seed
-
-MACHINE_SEEDS = 3
+from tests.simulation.selftest.seed_counts import MACHINE_SEEDS
 
 
 @pytest.mark.slow

@@ -28,9 +28,9 @@ from tests.simulation.runner import (
     scenario_for_seed,
 )
 from tests.simulation.seeds import MIN_SEEDS
+from tests.simulation.selftest.seed_counts import PARTS, SEEDS
 from tests.simulation.selftest.vacuity import LeaderTrackingSimulation, busier
 
-PARTS, SEEDS = 2, 50
 #: It needs four healthy voters, so it takes effect in only 3% of the seeds, and a part can miss it.
 RARE_FAULT = "corrupt config change"
 QUORUM_LOSS_SEEDS = 12

@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import types
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
@@ -26,26 +25,9 @@ from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
-from tests.machines.machine.test_declared_state import digest
+from tests.machines.machine.digests import digest
 from tests.state_machine.values.everyday import Declared, Node, Plan, Price, Stock, Ticket, describe
-
-
-def machine_with(of: Any, default: Any) -> Any:
-    """Return the class of a machine whose only attribute is `it`."""
-    body = {"__annotations__": {"it": of}, "it": default}
-    return types.new_class("Holder", (Machine,), {"name": "holder"}, lambda it: it.update(body))
-
-
-def holding(of: Any, default: Any, value: Any) -> Any:
-    machine = machine_with(of, default)()
-    machine.it = value
-    return machine
-
-
-def restored(machine: Any, cls: Any = None) -> Any:
-    other = (cls or machine.__class__)()
-    other.restore(machine.snapshot())
-    return other
+from tests.state_machine.values.holders import holding, machine_with, restored
 
 
 @dataclass

@@ -18,7 +18,7 @@ from mosaik import (
     query,
 )
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.machines.machine.test_machine import Booking, Guest, Seats, Taken
+from tests.machines.machine.seats import Booking, Guest, Seats, Taken
 
 KEY = GroupKey.generate()
 CONFIG = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)

@@ -14,7 +14,7 @@ from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.storage import Capability, list_backends, open_storage
 from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, RuleOutcome, rules, run_rule
-from tests.replica.log.test_durable import join
+from tests.replica.log.real_stores import join
 from tests.storage.backends import example_plugin
 from tests.storage.support import PEER, entries, identity
 

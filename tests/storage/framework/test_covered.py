@@ -16,14 +16,7 @@ from mosaik.storage import Change
 from mosaik.storage.framework.format.segments import HEAD_SIZE
 from mosaik.storage.framework.maintenance import clear_faulty
 from mosaik.storage.framework.store import EngineStore
-from tests.storage.framework.test_faulty_entries import (
-    COUNT,
-    INDEX,
-    LOG,
-    PAYLOAD,
-    StoredLog,
-    stored_entries,
-)
+from tests.storage.framework.stored_log import COUNT, INDEX, LOG, PAYLOAD, StoredLog, stored_entries
 from tests.storage.support import DiskEngine, abandon, end_of, entries, hard, identity, open_disk
 
 #: The offset of an entry's length field. If it is corrupt, the next entry cannot be reached.

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from mosaik.storage import Change, Writer, open_storage
 from mosaik.storage.framework.open import open_engine_store
 from mosaik.storage.registry import open_existing
 from mosaik.storage.writer import Worker
+from tests.storage.framework.forking import run_forked
 from tests.storage.stores import ROOT, require, url_of
 from tests.storage.support import PEER, Disk, DiskEngine, entries, identity
 
@@ -82,30 +83,6 @@ def test_child_of_rocksdb_user_skips_native_exit_handlers_and_keeps_status(tmp_p
     require("rocksdb")
     command = [sys.executable, "-c", EXIT_HANDLER_PROGRAM, url_of("rocksdb", tmp_path)]
     assert subprocess.run(command, cwd=ROOT, check=False).returncode == 3
-
-
-def run_forked(work: Callable[[], object]) -> Callable[[], str]:
-    """Run ``work`` in a forked child. Return a function that waits for the result, as text."""
-    reader, writer = os.pipe()
-    child = os.fork()
-    if child == 0:  # pragma: no cover  # it ends below, without pytest
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # pytest's handler could block too.
-        signal.alarm(20)  # Ends the child if it hangs.
-        try:
-            answer = repr(work())
-        except BaseException as error:  # Otherwise the child would continue to run pytest.
-            answer = f"{type(error).__name__}: {error}"
-        os.write(writer, answer.encode())
-        os._exit(0)
-    os.close(writer)
-
-    def wait_for_result() -> str:
-        with os.fdopen(reader, "rb") as pipe:
-            answer = pipe.read().decode()
-        assert os.waitpid(child, 0)[1] == 0
-        return answer
-
-    return wait_for_result
 
 
 @pytest.mark.slow_variants

@@ -40,9 +40,9 @@ from mosaik.testing.storage import (
     run_rule,
 )
 from mosaik.testing.storage.registry import Guarantee
+from tests.groups.counters import close_all, settle
 from tests.groups.fakes import KEY, World, fast
-from tests.groups.test_group import close_all, settle
-from tests.replica.log.test_durable import join
+from tests.replica.log.real_stores import join
 from tests.storage.support import PEER, entries, identity
 
 

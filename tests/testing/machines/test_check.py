@@ -21,17 +21,8 @@ from mosaik.testing import MachineHarness, check_machine
 from mosaik.testing.machines import search
 from mosaik.testing.machines.values import Source
 from tests.testing.machines import specimens
+from tests.testing.machines.reports import code_in, report_of
 from tests.testing.machines.specimens import Jobs, each_job_is_in_one_place
-
-
-def report_of(factory: Any, **options: Any) -> str:
-    with pytest.raises(AssertionError) as caught:
-        check_machine(factory, **options)
-    return str(caught.value)
-
-
-def code_in(report: str) -> str:
-    return report.partition("To reproduce it:")[2]
 
 
 @pytest.mark.slow

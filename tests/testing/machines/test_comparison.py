@@ -18,7 +18,7 @@ from mosaik.testing import MachineHarness, check_machine
 from mosaik.testing.machines import comparison
 from tests.planting import replaces
 from tests.platforms import needs_posix
-from tests.testing.machines.test_check import code_in, report_of
+from tests.testing.machines.reports import code_in, report_of
 
 _ids: Final = count(1)
 _calls: Final[list[str]] = []

@@ -15,10 +15,10 @@ from mosaik.testing.storage import (
 )
 from mosaik.testing.storage.rulebook import space
 from tests.storage.stores import require
-from tests.testing.storage import test_unsafe_stores
+from tests.testing.storage import unsafe_store_rules
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
+from tests.testing.storage.mutant_rules import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
 from tests.testing.storage.planted import BUGS, StorageBug
-from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
 
 #: Functional rules run in memory for speed. The others run on LMDB, the fastest durable backend.
 MEMORY = BackendUnderTest("memory://{name}")
@@ -71,5 +71,5 @@ def test_rule_passes_without_planted_bug(id_: str) -> None:
 def test_every_rule_has_a_bug_or_mutant() -> None:
     covered = {bug.rule for bug in BUGS} | {id_ for id_, _ in CAUGHT_BY.values()}
     covered |= {id_ for _, id_, _ in ALSO_CAUGHT_BY} | {KILLED_SERVER}
-    covered |= {id_ for id_, _ in test_unsafe_stores.CAUGHT_BY.values()}
+    covered |= {id_ for id_, _ in unsafe_store_rules.CAUGHT_BY.values()}
     assert RULES.keys() - covered == SERVERS

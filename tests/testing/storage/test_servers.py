@@ -15,13 +15,10 @@ from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.testing.storage import (
     BackendUnderTest,
     RuleOutcome,
-    RuleResult,
-    rules,
-    run_rule,
 )
 from mosaik.testing.storage.worker import launcher
 from tests.docs.pages import ROOT
-from tests.testing.storage.test_mutants import skip_without_strace
+from tests.testing.storage.running import run, skip_without_strace
 
 URL = "python://127.0.0.1:{port}/{name}?class=redis_store:RedisStore"
 REDIS = "redis-server --bind 127.0.0.1 --port {port} --dir {dir} --hz 100"
@@ -38,10 +35,6 @@ def example(monkeypatch: pytest.MonkeyPatch) -> None:
 def skip_without_redis() -> None:
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed")
-
-
-def run(rule: str, backend: BackendUnderTest) -> RuleResult:
-    return run_rule(next(each for each in rules() if each.id == rule), backend)
 
 
 def on_redis(settings: str) -> BackendUnderTest:

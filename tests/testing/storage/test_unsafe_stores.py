@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -14,38 +14,10 @@ from mosaik.testing.storage import BackendUnderTest, RuleOutcome, RuleResult, ru
 from mosaik.testing.storage.rulebook import kill, space
 from mosaik.testing.storage.worker.client import _servers, start_worker
 from tests.testing.storage import unsafe_stores as stores
-from tests.testing.storage.test_mutants import skip_without_strace
+from tests.testing.storage.running import skip_without_strace
+from tests.testing.storage.unsafe_store_rules import CAUGHT_BY
 
 pytestmark = pytest.mark.slow
-
-#: For each store, the rule that must fail and a pattern for its message.
-CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
-    stores.SpillsToFiles: ("POWER-05", r"Missing: fsync of the file {dir}/store/\w+\.val"),
-    stores.HasValueLog: ("POWER-05", r"Missing: fsync of the file {dir}/store/values$"),
-    stores.SpillsToNewDirectory: (
-        "POWER-05",
-        r"mkdir\(blobs\).*\n(  at .*\n)+.* directory {dir}/store$",
-    ),
-    stores.SplitsLongBatches: (
-        "POWER-05",
-        r"step 2 was acknowledged, but .*\n.* file {dir}/store/log$",
-    ),
-    stores.SplitsLargeDeletes: ("POWER-05", r"step 8 was acknowledged, but observed"),
-    stores.TrustsBothEnds: ("POWER-04", r"with write\(log\) torn: .* died with SIGABRT"),
-    stores.RotatesByRename: ("POWER-05", r"rename\(next, log\+\).*\n.* directory {dir}/store$"),
-    stores.CheckpointsWithoutSync: ("POWER-05", r"Missing: fsync of the file {dir}/store/base$"),
-    stores.CompactsBeforeSync: ("POWER-05", r"without write\(merged\).*\n.* file {dir}/store/log$"),
-    stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
-    stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
-    stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
-    stores.IgnoresSyncOnSecondThread: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
-    stores.HidesTheCause: ("ERR-01", r"fsync\(log\) failed with EIO: .* still trusts"),
-    stores.TakesFailedSyncForFullDisk: ("ERR-11", r"fsync\(log\) failed with ENOSPC.*power lost"),
-    stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
-    stores.CreatesInPlace: ("CREATE-01", r"the store was new, but .*unknown format"),
-    stores.SqliteOff: ("POWER-01", r"step 1 was acknowledged after .*store-wal.* without"),
-    stores.SqliteWal: ("ERR-02", r"power lost before"),
-}
 
 
 @cache

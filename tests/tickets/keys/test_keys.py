@@ -6,11 +6,10 @@ import copy
 import json
 import pickle
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, rsa
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from mosaik.errors import ConfigError
@@ -30,8 +29,8 @@ from mosaik.tickets import (
     SigningKey,
     VerifyingKey,
 )
-from mosaik.tickets.keys.algorithms import PrivateKey, PublicKey
 from tests.tickets.forge import KEYS, b64
+from tests.tickets.keys.other_pems import OTHER_PEMS
 
 SYMMETRIC: list[Any] = [Hs256, Hs384, Hs512]
 SIGNING: list[Any] = [Es256SigningKey, Es384SigningKey, Es512SigningKey, EdDsaSigningKey]
@@ -285,20 +284,6 @@ def test_key_rejects_invalid_kid(kid: Any) -> None:
 
 
 # -- PEM -------------------------------------------------------------------------------------------
-
-
-def other_pems() -> dict[str, str]:
-    private: Any = rsa.generate_private_key(public_exponent=65537, key_size=2048)
-    curve: Any = ec.generate_private_key(ec.SECP256K1())
-    ed: Any = ed448.Ed448PrivateKey.generate()
-    result: dict[str, str] = {}
-    for name, key in {"rsa": private, "k1": curve, "ed448": ed}.items():
-        result[f"{name} private"] = PrivateKey[Any].to_pem(Mock(material=key))
-        result[f"{name} public"] = PublicKey.to_pem(Mock(material=key.public_key()))
-    return result
-
-
-OTHER_PEMS = other_pems()
 
 
 @pytest.mark.slow_variants

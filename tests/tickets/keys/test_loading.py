@@ -21,7 +21,7 @@ from mosaik.tickets import (
     load_verifying_key,
 )
 from tests.tickets.forge import KEYS
-from tests.tickets.keys.test_keys import OTHER_PEMS
+from tests.tickets.keys.other_pems import OTHER_PEMS
 
 NAMES = [key.algorithm for key in KEYS]
 

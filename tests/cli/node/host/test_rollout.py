@@ -1,8 +1,6 @@
 """Three hosts under load deploy a release as "Run the service on three hosts" says, with its file."""
 
 import json
-import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from itertools import permutations
@@ -13,9 +11,9 @@ import pytest
 
 from mosaik._system.ports import free_ports
 from tests.blocking.support import until
-from tests.cli.node.host.test_supervisor import TIMEOUT, Host, needs_signals
+from tests.cli.node.host.guide import config_for, wait_until_healthy
+from tests.cli.node.host.supervised import TIMEOUT, Host, needs_signals
 
-GUIDE = Path(__file__).parents[4] / "docs/how-to/deploy.md"
 SHOP = """
 from mosaik import Machine, Table, command
 
@@ -74,20 +72,6 @@ for line in sys.stdin:
 """
 
 
-def config_for(root: Path, port: int, ports: list[int]) -> str:
-    """Return the guide's file, with local addresses and paths."""
-    (config,) = re.findall(r"```toml\n(.*?)\[monitoring\]", GUIDE.read_text(), re.DOTALL)
-    values = {
-        "data_dir": str(root / "data"),
-        "listen": f"127.0.0.1:{port}",
-        "bootstrap": [f"127.0.0.1:{each}" for each in ports],
-        "key_file": str(root.parent / "0/group.key"),
-    }
-    for name, value in values.items():
-        config = re.sub(rf"(?m)^{name} = .*", f"{name} = {json.dumps(value)}", config)
-    return str(config)
-
-
 @pytest.fixture
 def hosts(tmp_path: Path) -> Iterator[dict[int, Host]]:
     """Three started hosts, by their ports."""
@@ -102,21 +86,6 @@ def hosts(tmp_path: Path) -> Iterator[dict[int, Host]]:
         print(host.log)
         with host.process:
             host.process.kill()
-
-
-def wait_until_healthy(host: Host) -> Any:
-    command = [
-        sys.executable,
-        "-m",
-        "mosaik",
-        "status",
-        "--json",
-        "--voters=3",
-        f"--wait={TIMEOUT}",
-    ]
-    done = subprocess.run(command, cwd=host.directory, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
 
 
 def wait_for_more_calls(host: Host) -> None:

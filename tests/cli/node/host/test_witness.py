@@ -11,7 +11,7 @@ import pytest
 from mosaik import Group, GroupKey, Network
 from mosaik.config import Config
 from mosaik.machines import Counter
-from tests.cli.node.host.test_supervisor import TIMEOUT, Host, host
+from tests.cli.node.host.supervised import TIMEOUT, Host, host
 from tests.platforms import needs_linux
 from tests.waiting import until
 

@@ -14,6 +14,7 @@ from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning, store
 from mosaik.machines.machine.sweeps.slices import PERIOD_MS, Slice
 from mosaik.testing import MachineHarness
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
     Edit,
     attribute,
@@ -24,7 +25,6 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
-from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import Change, edits, skips
 
 COUNT = backfill("row.cents += 1")

@@ -18,8 +18,9 @@ from mosaik.machines.machine.sweeps.slices import Slice
 from mosaik.machines.machine.sweeps.store import Sweep, sweeps_in
 from mosaik.storage.page_file import PageFile
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades import test_additions as group
+from tests.groups.upgrades import member_calls as group
 from tests.groups.upgrades.conftest import nodes
+from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
     Edit,
     attribute,
@@ -30,7 +31,6 @@ from tests.groups.upgrades.releases import (
     version,
 )
 from tests.groups.upgrades.support import Nodes, record_without_sweeping
-from tests.groups.upgrades.test_defaults import Harness, read, run
 from tests.planting import Change, edits, skips
 from tests.waiting import until
 

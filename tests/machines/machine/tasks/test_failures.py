@@ -24,39 +24,12 @@ from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore, _index_
 from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import Nodes
+from tests.machines.machine.tasks.bank import FAULTS, Bank
+from tests.machines.machine.tasks.leader_log import Log
 from tests.machines.machine.tasks.support import SCRIPT, Office, tick
-from tests.machines.machine.tasks.test_lifecycle import Log
 from tests.planting import Change, edits, returns, skips
-from tests.replica.apply.test_failures import problems_of
+from tests.replica.troubles import problems_of
 from tests.waiting import until
-
-#: What `Bank.settle` raises, one per call.
-FAULTS: Final[list[Exception]] = []
-
-
-def give_up(error: str, label: str) -> Any:
-    return Bank.settle(f"{label}: {error}")
-
-
-@task(attempts=1, on_failure=give_up)
-async def pay(run: TaskRun, *, label: str) -> Any:
-    return SCRIPT.call(run, label)
-
-
-class Bank(Office, tasks=[pay]):
-    @command
-    def order(self, label: str, key: str = "") -> None:
-        pay.using(key=key or label).enqueue(label=label)
-
-    @command
-    def revoke(self, key: str) -> None:
-        pay.cancel(key)
-
-    @command
-    def settle(self, text: str) -> None:
-        self.finished.append(text)
-        if FAULTS:
-            raise FAULTS.pop()
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.replica.task_drain import TaskDrain
 from mosaik.services import leadership
 from tests.groups.upgrades.support import Node, Nodes
+from tests.machines.machine.tasks.bank import FAULTS, Bank
 from tests.machines.machine.tasks.support import SCRIPT, Office
-from tests.machines.machine.tasks.test_failures import FAULTS, Bank
 from tests.planting import Change, edits, returns
 from tests.waiting import until
 

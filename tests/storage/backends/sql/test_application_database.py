@@ -35,7 +35,7 @@ from tests.storage.backends.sql.servers import (
     as_engine_store,
     start_private_server,
 )
-from tests.storage.backends.sql.test_server import kill_session
+from tests.storage.backends.sql.sessions import kill_session
 
 pytestmark = pytest.mark.real_time
 

@@ -16,16 +16,18 @@ from mosaik.errors import ClusterLost, CorruptEntry, GroupTerminated, StorageLoc
 from mosaik.machines import Counter
 from mosaik.storage import open_storage
 from mosaik.testing.storage.backend import PEER
+from tests.groups.counters import CounterGroup
 from tests.groups.fakes import fast
-from tests.groups.test_group import CounterGroup
 from tests.storage.support import entries, identity
 from tests.waiting import until
 
 pytest.importorskip("sqlalchemy")
+pytest.importorskip("psycopg")
+pytest.importorskip("pymysql")
 
+from tests.storage.backends.sql.node import Node
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
-from tests.storage.backends.sql.test_rollback import Node
-from tests.storage.backends.sql.test_server import kill_session
+from tests.storage.backends.sql.sessions import kill_session
 
 
 @pytest.mark.slow

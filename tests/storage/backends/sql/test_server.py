@@ -40,8 +40,9 @@ from mosaik.storage.backends.sql.server import ServerEngine
 from mosaik.storage.backends.sql_tables import schema
 from mosaik.storage.framework import pool
 from mosaik.storage.framework.store import EngineStore
-from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
-from tests.storage.backends.sql_tables.test_schema import add_revision
+from tests.storage.backends.sql.servers import ServerUnderTest
+from tests.storage.backends.sql.sessions import kill_session, session_of
+from tests.storage.backends.sql_tables.future_revision import add_revision
 
 
 @pytest.mark.slow
@@ -143,22 +144,6 @@ def test_open_existing_requires_the_name_of_an_existing_store(
 
 
 # -- lost connections ------------------------------------------------------------------------------
-
-
-def session_of(store: Any) -> Any:
-    """Return the connection of an open store."""
-    return as_engine_store(store)._connection
-
-
-def kill_session(subject: ServerUnderTest, store: Any) -> None:
-    """End the session of an open store from the server's side."""
-    session = session_of(store)
-    if subject.kind.name == "postgres":
-        pid = session.exec_driver_sql("SELECT pg_backend_pid()").scalar()
-        subject.execute("SELECT pg_terminate_backend(:pid, 5000)", pid=pid)
-    else:
-        number = session.exec_driver_sql("SELECT connection_id()").scalar()
-        subject.execute(f"KILL {number}")
 
 
 @pytest.mark.slow

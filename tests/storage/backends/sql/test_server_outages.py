@@ -13,7 +13,7 @@ from mosaik.storage import open_storage
 from mosaik.storage.framework import pool
 from mosaik.testing import free_ports
 from tests.replica.snapshots.harness import ONE, running
-from tests.replica.test_passing_errors import until_retried
+from tests.replica.troubles import until_retried
 from tests.storage.support import PEER
 
 pytest.importorskip("sqlalchemy")

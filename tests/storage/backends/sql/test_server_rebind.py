@@ -8,7 +8,7 @@ import pytest
 
 pytest.importorskip("sqlalchemy")
 
-from tests.cli.log.test_rebind import StoppedNode
+from tests.cli.log.stopped_node import StoppedNode
 from tests.storage.backends.sql.servers import ServerUnderTest
 
 

@@ -18,8 +18,8 @@ from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
 
+from tests.storage.backends.sql.node import Node
 from tests.storage.backends.sql.servers import ServerUnderTest
-from tests.storage.backends.sql.test_rollback import Node
 
 Capsys = pytest.CaptureFixture[str]
 

@@ -1,0 +1,13 @@
+"""Reads events from a watch."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from mosaik.coordination import Event, Watch
+
+V = TypeVar("V")
+
+
+async def take(events: Watch[V], count: int) -> list[Event[V]]:
+    return [await anext(events) for _ in range(count)]

@@ -1,0 +1,13 @@
+"""The digest of a machine's state."""
+
+from __future__ import annotations
+
+from mosaik import Machine
+
+
+def digest(machine: Machine) -> bytes:
+    hasher = machine.state_digest()
+    assert hasher is not None
+    for chunk in machine.snapshot():
+        hasher.update(chunk)
+    return hasher.digest()

@@ -1,0 +1,78 @@
+"""Members that bond, and outsiders that act out either side of the handshake."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mosaik.errors import LinkClosed
+from mosaik.groups import Group, GroupConfig, GroupKey
+from mosaik.machines import NoOp
+from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
+from mosaik.transport import Link
+from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+
+CONFIG = fast(max_missed_heartbeats=3)
+GROUP = GroupConfig(KEY, CONFIG, NoOp().signature())
+AnyGroup = Group[Any, Any, Any]
+
+
+def join(node: FakeNode) -> AnyGroup:
+    stage = node.groups.with_key(KEY).with_state_machine(NoOp()).with_log_storage(FakeStore())
+    return stage.with_consensus_config(CONFIG).join()
+
+
+async def bonded(*groups: AnyGroup) -> None:
+    """Wait until every group has a bond with every other."""
+    for group in groups:
+        while len(group.bonds()) < len(groups) - 1:
+            await group.bonds().changed()
+
+
+async def closed(link: Link) -> int:
+    """Wait until the other side closes the link, and return the close code."""
+    try:
+        while True:
+            await link.receive(2 * HANDSHAKE_TIMEOUT)
+    except LinkClosed as error:
+        return error.code
+
+
+async def dial(world: World, target: FakeNode) -> tuple[FakeNode, Link]:
+    """Dial ``target`` from a new node, without a group handshake."""
+    outsider = await world.node()
+    return outsider, await outsider.dial(target.transport.address, target.peer, 1.0)
+
+
+def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> bytes:
+    """Return the first frame of an honest initiator with this key, with ``changes`` applied."""
+    proof = key.proof(
+        binding=link.binding,
+        initiator=node.peer,
+        acceptor=link.remote,
+        by_initiator=True,
+        network=node.network_id,
+        group=GROUP.group_id,
+    )
+    fields: dict[str, Any] = {
+        "network": node.network_id,
+        "group": GROUP.group_id,
+        "proof": proof,
+        "entry": node.entry().raw,
+        "own_group": None,
+        "versions": SUPPORTED,
+    }
+    return start_codec.encode(HandshakeStart(**{**fields, **changes}))
+
+
+def handshake_reply(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) -> bytes:
+    proof = key.proof(
+        binding=link.binding,
+        initiator=link.remote,
+        acceptor=node.peer,
+        by_initiator=False,
+        network=node.network_id,
+        group=GROUP.group_id,
+    )
+    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, SUPPORTED))

@@ -1,0 +1,43 @@
+"""A group whose stores a test can make fail."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from mosaik.errors import StorageError
+from mosaik.primitives.hard_state import WriteBatch
+from tests.groups.counters import CounterGroup, join, settle
+from tests.groups.fakes import FakeNode, FakeStore, World, fast
+
+
+async def formed(
+    world: World, **changes: Any
+) -> tuple[list[FakeNode], list[FakeStore], list[CounterGroup]]:
+    nodes = [await world.node() for _ in range(3)]
+    stores = [FakeStore() for _ in nodes]
+    config = fast(bootstrap_expect=3, **changes)
+    groups = [join(node, store, config) for node, store in zip(nodes, stores, strict=True)]
+    await settle(groups)
+    return nodes, stores, groups
+
+
+class Fault:
+    """A fault that fails the next ``times`` batches that hold entries."""
+
+    def __init__(
+        self, store: FakeStore, error: Callable[[str], StorageError], times: int = 1
+    ) -> None:
+        self.error = error
+        self.left = times
+        self.hit = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        store.fail = self.fail
+
+    def fail(self, batch: WriteBatch[Any]) -> Exception | None:
+        if not self.left or not batch.entries:
+            return None
+        self.left -= 1
+        self._loop.call_soon_threadsafe(self.hit.set)
+        return self.error("planted by the test")

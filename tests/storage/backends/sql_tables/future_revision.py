@@ -1,0 +1,40 @@
+"""A revision of the SQL schema that only a later mosaik would have."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from mosaik.storage.backends.sqlite import store as sqlite
+
+OLD, NEW = "0003", "0004"
+
+#: A future revision that adds a table, and a column to an existing table.
+REVISION = f'''
+import sqlalchemy as sa
+from alembic import op
+
+revision = "{NEW}"
+down_revision = "{OLD}"
+branch_labels = depends_on = None
+
+def upgrade():
+    op.create_table("mosaik_later", sa.Column("number", sa.Integer, primary_key=True))
+    op.execute("INSERT INTO mosaik_later VALUES (7)")
+    op.add_column("mosaik_meta", sa.Column("note", sa.Text))
+'''
+
+
+def add_revision(scratch: Path, monkeypatch: pytest.MonkeyPatch, script: str = REVISION) -> None:
+    """Make this process a future mosaik with one more revision."""
+    from mosaik.storage.backends.sql_tables import schema
+
+    scripts = scratch / "migrations"
+    if not scripts.exists():
+        shutil.copytree(schema.migrations(), scripts)
+    (scripts / "versions" / f"{NEW}_later.py").write_text(script)
+    monkeypatch.setattr(schema, "REVISIONS", (OLD, NEW))
+    monkeypatch.setattr(sqlite, "_REVISION", NEW)
+    monkeypatch.setattr(schema, "migrations", lambda: scripts)

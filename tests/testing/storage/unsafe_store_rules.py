@@ -1,0 +1,36 @@
+"""The conformance rule that must catch each unsafe store."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from tests.testing.storage import unsafe_stores as stores
+
+#: For each store, the rule that must fail and a pattern for its message.
+CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
+    stores.SpillsToFiles: ("POWER-05", r"Missing: fsync of the file {dir}/store/\w+\.val"),
+    stores.HasValueLog: ("POWER-05", r"Missing: fsync of the file {dir}/store/values$"),
+    stores.SpillsToNewDirectory: (
+        "POWER-05",
+        r"mkdir\(blobs\).*\n(  at .*\n)+.* directory {dir}/store$",
+    ),
+    stores.SplitsLongBatches: (
+        "POWER-05",
+        r"step 2 was acknowledged, but .*\n.* file {dir}/store/log$",
+    ),
+    stores.SplitsLargeDeletes: ("POWER-05", r"step 8 was acknowledged, but observed"),
+    stores.TrustsBothEnds: ("POWER-04", r"with write\(log\) torn: .* died with SIGABRT"),
+    stores.RotatesByRename: ("POWER-05", r"rename\(next, log\+\).*\n.* directory {dir}/store$"),
+    stores.CheckpointsWithoutSync: ("POWER-05", r"Missing: fsync of the file {dir}/store/base$"),
+    stores.CompactsBeforeSync: ("POWER-05", r"without write\(merged\).*\n.* file {dir}/store/log$"),
+    stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
+    stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
+    stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
+    stores.IgnoresSyncOnSecondThread: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
+    stores.HidesTheCause: ("ERR-01", r"fsync\(log\) failed with EIO: .* still trusts"),
+    stores.TakesFailedSyncForFullDisk: ("ERR-11", r"fsync\(log\) failed with ENOSPC.*power lost"),
+    stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
+    stores.CreatesInPlace: ("CREATE-01", r"the store was new, but .*unknown format"),
+    stores.SqliteOff: ("POWER-01", r"step 1 was acknowledged after .*store-wal.* without"),
+    stores.SqliteWal: ("ERR-02", r"power lost before"),
+}
