@@ -6,7 +6,7 @@ from contextlib import closing
 from datetime import datetime
 from itertools import chain
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
@@ -58,22 +58,22 @@ class StateReader:
         encryption_key: EncryptionKey | None = None,
         progress: ProgressTracker = no_progress,
     ) -> None:
-        if not isinstance(cast("object", encryption_key), EncryptionKey | None):
-            raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
-        keys = (encryption_key,) if encryption_key else keys_in_use().keys
-        with using_keys(keys), progress("checking the backup", None) as advance:
-            contents = check_backup(Path(backup), advance)
-        self._open(contents, group.hex() if isinstance(group, bytes) else group, progress)
-
-    def _open(self, contents: BackupContents, group: str, progress: ProgressTracker) -> None:
-        self._log = _select(contents.readers, group)
         self._progress = progress
-        header = self._log.header
-        self.first_index: int = header.snapshot.last_included.index if header.snapshot else 1
-        self.last_index: int = header.last_id.index
-        self.is_committed: bool = contents.header.hot
+        contents = self._check(Path(backup), encryption_key)
+        self._log = _select(contents.readers, group.hex() if isinstance(group, bytes) else group)
+        snapshot = self._log.header.snapshot
+        self.first_index: Final[int] = snapshot.last_included.index if snapshot else 1
+        self.last_index: Final[int] = self._log.header.last_id.index
+        self.is_committed: Final[bool] = contents.header.hot
         self._current_ms = contents.header.current_ms
         self._clock_offset_ms = contents.clock_offset_ms
+
+    def _check(self, backup: Path, key: EncryptionKey | None) -> BackupContents:
+        if not isinstance(cast("object", key), EncryptionKey | None):
+            raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
+        keys = (key,) if key else keys_in_use().keys
+        with using_keys(keys), self._progress("checking the backup", None) as advance:
+            return check_backup(backup, advance)
 
     def state(self, at: int | datetime | str | None = None) -> State:
         """Return the newest state, or an earlier one.
@@ -149,8 +149,12 @@ class StateReader:
 class CheckedStateReader(StateReader):
     """A `StateReader` for one group of a backup that was verified already, such as a continuous one."""
 
-    def __init__(self, contents: BackupContents, progress: ProgressTracker = no_progress) -> None:  # pyright: ignore[reportMissingSuperCall]
-        self._open(contents, "", progress)
+    def __init__(self, contents: BackupContents, progress: ProgressTracker = no_progress) -> None:
+        self._contents = contents
+        super().__init__("", progress=progress)
+
+    def _check(self, backup: Path, key: EncryptionKey | None) -> BackupContents:
+        return self._contents
 
 
 def _select(logs: Iterable[LogReader], prefix: str) -> LogReader:
