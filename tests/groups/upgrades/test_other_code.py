@@ -168,9 +168,12 @@ async def test_corrected_default_is_not_stored_as_the_recorded_one(members: Memb
     await deploy(EUR, first)
     await deploy(USD, second)
     calls = first.group.execute(order(EUR, "EUR")), second.group.execute(order(USD, "USD"))
-    assert await asyncio.gather(*map(outcome, calls)) == [None, "AdditionNotInForce"]
-    assert await outcome(second.group.execute(order(USD, "EUR"))) is None
-    assert await second.group.query(USD.read(CURRENCY)) == "'EUR'"
+    outcomes = await asyncio.gather(*map(outcome, calls))
+    assert {*outcomes} == {None, "AdditionNotInForce"}
+    # Either request may reach the leader first.
+    recorded, loser, shop = ("EUR", second, USD) if outcomes[0] is None else ("USD", first, EUR)
+    assert await outcome(loser.group.execute(order(shop, recorded))) is None
+    assert await loser.group.query(shop.read(CURRENCY)) == repr(recorded)
 
 
 async def test_comparison_warns_of_correcting_a_default_that_is_not_in_force(
