@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, create_autospec
 
 import pytest
 from msgspec.structs import replace
@@ -183,8 +183,9 @@ async def test_restore_keeps_only_the_encrypted_objects_in_temporary_files(
 async def test_restore_decompresses_the_snapshot_only_to_check_it_and_to_read_it_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, read_block = await make_bucket(tmp_path), Mock(wraps=Decoder._read_block)
-    monkeypatch.setattr(Decoder, "_read_block", lambda *args: read_block(*args))
+    url = await make_bucket(tmp_path)
+    read_block = create_autospec(Decoder._read_block, side_effect=Decoder._read_block)
+    monkeypatch.setattr(Decoder, "_read_block", read_block)
     restore(url, tmp_path / "node")
     assert read_block.call_count == 2
 
