@@ -66,7 +66,7 @@ class LazyGroup(click.Group):
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         commands = [
             CompletionItem(name, help=lazy.summary)
-            for name, lazy in self._lazy.items()
+            for name, lazy in sorted(self._lazy.items())
             if name.startswith(incomplete)
         ]
         # The group's own method would import every command for its summary.
