@@ -26,9 +26,9 @@ from mosaik.errors import ConfigError
 from mosaik.replica.bonds import bootstrap_guard
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
-from tests.groups.fakes import World
 from tests.landing import is_release_only
 from tests.run import ROOT, SIMULATIONS
+from tests.support.fakes import World
 from tests.support.members import Members
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
@@ -247,7 +247,9 @@ async def world() -> AsyncIterator[World]:
     await world.close()
 
 
-@pytest.fixture
-def members(world: World, tmp_path: Path) -> Members:
-    """The harness for a group in this process."""
-    return Members(world, tmp_path)
+@pytest_asyncio.fixture
+async def members(world: World, tmp_path: Path) -> AsyncIterator[Members]:
+    """The harness for groups in this process."""
+    async with Members(tmp_path) as members:
+        members.world = world
+        yield members

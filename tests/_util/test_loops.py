@@ -17,7 +17,7 @@ from mosaik.collections import Cell
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter
 from mosaik.transport import MemoryHub
-from tests.groups.fakes import KEY, fast
+from tests.support.fakes import KEY, fast
 
 ALONE = fast(bootstrap_expect=1, bootstrap_delay=0.01)
 ADD = Counter.Increment(1)

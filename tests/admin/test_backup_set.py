@@ -24,9 +24,9 @@ from mosaik.machines import Counter
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.data_dir.unrestored import Unrestored
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import fast
 from tests.planting import Change, returns, skips
 from tests.storage.stores import require
+from tests.support.fakes import fast
 
 KEYS = [GroupKey.generate() for _ in range(3)]
 

@@ -11,7 +11,6 @@ from mosaik.admin.rebind import rebind_store
 from mosaik.cli import main
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.storage import LogIdentity
-from tests.groups.fakes import KEY
 from tests.planting import skips
 from tests.replica.snapshots.harness import force_new_cluster, join, running
 from tests.services.operations.post_office import (
@@ -24,6 +23,8 @@ from tests.services.operations.post_office import (
     reset,
 )
 from tests.services.operations.task_status import counts, messages, post
+from tests.support.fakes import KEY
+from tests.support.probes import peer_of
 from tests.waiting import until
 
 WAYS: Final = ["online", "offline", "snapshot", "memory", "point", "recovery"]
@@ -149,7 +150,7 @@ async def test_moved_log_is_the_same_cluster_and_is_not_held(
     monkeypatch.chdir(tmp_path)
     STUCK.add("slow")
     async with running(tmp_path / "node", Office()) as group:
-        id, peer = await post(group, "slow"), group._running.node.peer
+        id, peer = await post(group, "slow"), peer_of(group)
     reset()
     machine, storage = (Office(), "lmdb") if tool == "copy" else (Renamed(), "sqlite")
     if tool == "copy":

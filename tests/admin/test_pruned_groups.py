@@ -20,8 +20,8 @@ from mosaik.replica.identity.config import GroupConfig
 from mosaik.storage import LogIdentity
 from mosaik.testing import read_log
 from mosaik.transport.identity import Identity
-from tests.groups.fakes import KEY, fast
 from tests.replica.snapshots.harness import ONE, VALUE, AnyGroup
+from tests.support.fakes import KEY, fast
 
 CONFIG = fast(bootstrap_delay=0.01)
 #: With one snapshot and no later entry, the log is empty.

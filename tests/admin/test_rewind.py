@@ -22,8 +22,9 @@ from mosaik.services.server.operations import Revoke
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.admin.logs import entries_of
 from tests.admin.notes import Notes
-from tests.groups.fakes import KEY
 from tests.replica.snapshots.harness import ONE, QUICK, VALUE, AnyGroup, fill, join, running
+from tests.support.fakes import KEY
+from tests.support.probes import applier_of, replica_of
 
 
 class BadNotes(Notes, version=2):
@@ -40,7 +41,7 @@ async def restore(backup: Path, node: Path, until: Any, **options: Any) -> Rewin
 
 
 def revoked(group: AnyGroup) -> frozenset[str]:
-    return group._running.host.applier.sessions.access.revoked
+    return applier_of(group).sessions.access.revoked
 
 
 @pytest.mark.slow
@@ -50,7 +51,7 @@ async def test_restore_at_every_index_has_that_state_and_all_revocations(tmp_pat
         for text in "ab":
             await group.execute(Notes.add(text))
             added[text] = group.applied
-            await Revoke(text).run(group._running)
+            await Revoke(text).run(replica_of(group))
             await group.reconfigure(max_voters=len(added))
         await group.reconfigure(max_voters=3)  # The hard state no longer names the first change.
         await group.snapshot()
@@ -86,7 +87,7 @@ async def test_command_says_what_it_leaves_out_and_only_those_commands_can_run_a
         await group.execute(ONE, idempotency_key="kept")
         point = (await group.snapshot()).index
         await group.execute(Counter.Increment(10), idempotency_key="left out")
-        await Revoke("thief").run(group._running)
+        await Revoke("thief").run(replica_of(group))
         await group.snapshot()
         if is_online:
             await group.backup(backup, history=True)

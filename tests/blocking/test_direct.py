@@ -33,6 +33,7 @@ from mosaik.services.server.connection import ClientConnection
 from mosaik.services.server.wire import Replies, replies_codec
 from mosaik.transport import tls
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
+from tests.support.probes import replica_of
 
 AnyClient = Client[Any, Any, Any]
 _runs = count()
@@ -77,7 +78,7 @@ class Node(NamedTuple):
 
     def connections(self) -> list[ClientConnection]:
         def find(group: Any) -> list[ClientConnection]:
-            return [*next(iter(group._running.state.clients))._group.serve.__self__._connections]
+            return [*next(iter(replica_of(group).state.clients))._group.serve.__self__._connections]
 
         return read(self.group, find)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.client.member import KEY, Member, operator_of
+from tests.support.probes import requests_of
 
 READER = KEY.issue("reader", role="read")
 WEB = KEY.issue("web", role="write")
@@ -11,7 +12,7 @@ OPS = KEY.issue("ops", role="operator")
 
 
 async def settled(node: Member) -> int:
-    return await node.group._running.requests.catch_up()
+    return await requests_of(node.group).catch_up()
 
 
 async def revoke(node: Member, name: str) -> None:

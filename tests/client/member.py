@@ -6,17 +6,18 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple, TypeVar
 
-from mosaik import Client, ConsensusConfig, Group, GroupKey, Network, Operator
+from mosaik import Client, ConsensusConfig, Group, Network, Operator
 from mosaik.config import ClientsSection, Config
 from mosaik.machines import StateMachine
 from mosaik.tickets import TicketValidator
 from mosaik.transport import MemoryHub
+from tests.support import fakes
 
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 
-KEY = GroupKey.from_secret("a group key for clients")
+KEY = fakes.KEY
 ALONE = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0)
 
 

@@ -16,6 +16,7 @@ from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.network import SimTransport, address_of
 from tests.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
 from tests.simulation.world.patches import EPOCH_MS
+from tests.support.probes import applier_of
 
 T = TypeVar("T")
 AnyClient = Client[Any, Any, Any]
@@ -84,7 +85,7 @@ class Clients:
         return self.processes[-1]
 
     def cached_results(self, node: SimNode) -> int:
-        rows = self.cluster.group(node)._running.host.applier.sessions.export().rows
+        rows = applier_of(self.cluster.group(node)).sessions.export().rows
         return sum(len(row.results) for row in rows if isinstance(row, Session))
 
 

@@ -36,6 +36,7 @@ from tests.client.member import KEY, member, operator_of
 from tests.client.raw_links import ask, frame, is_denial, raw_link
 from tests.client.shop import Shop
 from tests.planting import Bug, bug, edits, skips
+from tests.support.probes import applier_of, counters_of, machine_host_of
 
 WEB: Final = KEY.issue("web", role="write", allow=["place", "count", "whoami"])
 OFFICE: Final = KEY.issue("office", role="write")
@@ -83,7 +84,7 @@ async def test_every_kind_of_request_is_served_only_if_the_credential_allows_it(
 async def test_no_session_operation_carries_another_command() -> None:
     async with member(Shop()) as node:
         link = await raw_link(node, Shop(), WEB)
-        epoch = node.group._running.host.applier.sessions.epoch
+        epoch = applier_of(node.group).sessions.epoch
         headers = [SessionHeader(op, 42, epoch, 1, 1) for op in SessionOp]
         headers.append(SessionHeader(SessionOp.COMMAND, 42, epoch, 1, 1, key=bytes(32)))
         before = await settled(node)
@@ -141,7 +142,7 @@ async def test_client_calls_what_is_allowed_and_stays_usable_after_a_refusal() -
         rows: list[Any] = [Shop.place()] * 100
         with pytest.raises(ImportStopped, match=r"row 101 \(PermissionDenied"):
             await web.execute_each([*rows, Shop.pay_back()])
-        assert node.group._running.activity.counters.denied_insufficient == 3  # No pack was sent.
+        assert counters_of(node.group).denied_insufficient == 3  # No pack was sent.
         assert await web.query(Shop.count()) == 103
         assert await node.group.query(Shop.refunded()) == 0
 
@@ -244,15 +245,15 @@ async def test_check_of_the_caller_in_a_query_refuses_other_credentials() -> Non
         with pytest.raises(PermissionDenied, match="only for the office"):
             await web.query(Shop.takings())
         assert machine.query(Shop.whoami()) is None
-        assert node.group._running.activity.counters.denied_insufficient == 1
+        assert counters_of(node.group).denied_insufficient == 1
 
 
 async def test_query_that_starts_another_keeps_its_caller() -> None:
     class Nested(Shop):
         @query
         def whoami(self) -> str | None:
-            inner = node.group._running.host.gate.query
-            names = inner(Nested.inner_caller()), node.group._running.host.gate.caller
+            inner = machine_host_of(node.group).gate.query
+            names = inner(Nested.inner_caller()), machine_host_of(node.group).gate.caller
             return " ".join(map(str, names))
 
         @query

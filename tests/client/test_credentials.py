@@ -59,6 +59,7 @@ from tests.client.raw_links import ask, close_code, frame, is_denial, raw_link, 
 from tests.client.trio import Trio, trio
 from tests.replica.bonds.dated_tickets import DatedValidator
 from tests.services.operations.post_office import Office
+from tests.support.probes import applier_of, machine_host_of, replica_of, requests_of
 from tests.waiting import until
 
 __all__ = ["trio"]
@@ -88,7 +89,7 @@ VISIT = CODEC.encode(Audit.visit())
 
 
 def in_session(node: Member, sequence: int, first_unanswered: int = 1) -> bytes:
-    epoch = node.group._running.host.applier.sessions.epoch
+    epoch = applier_of(node.group).sessions.epoch
     return wrap(SessionHeader(SessionOp.COMMAND, 42, epoch, first_unanswered, sequence), VISIT)
 
 
@@ -283,7 +284,7 @@ async def test_credential_cannot_join_the_group() -> None:
         async with builder.with_state_machine(Counter()).join() as group:
             assert group.id == node.group.id
             await network.discovery().dial(node.network.addresses[0])
-            await until(lambda: node.group._running.bonds.refused["INVALID_PROOF"])
+            await until(lambda: replica_of(node.group).bonds.refused["INVALID_PROOF"])
             assert not node.group.bonds()
             assert len((await node.group.inspect()).members) == 1
 
@@ -431,7 +432,7 @@ async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
 @pytest.mark.parametrize("has_session", [False, True])
 async def test_command_behind_a_revocation_in_the_log_is_not_applied(has_session: bool) -> None:
     async with member(Audit()) as node:
-        requests = node.group._running.requests
+        requests = requests_of(node.group)
         # As a member would propose it that has not applied the revocation.
         payload = stamp("web") + (in_session(node, 1) if has_session else VISIT)
         revoked = requests.change_access(Access(frozenset(["web"])))
@@ -444,7 +445,7 @@ async def test_command_behind_a_revocation_in_the_log_is_not_applied(has_session
 @pytest.mark.slow
 async def test_retry_of_an_applied_command_is_not_denied_after_a_revocation() -> None:
     async with member(Audit()) as node:
-        running = node.group._running
+        running = replica_of(node.group)
         first, second = (stamp("web") + in_session(node, sequence) for sequence in (1, 2))
         applied = await running.requests.execute(None, first)
         await revoke(node, "web")
@@ -474,7 +475,7 @@ async def test_member_that_missed_a_revocation_refuses_the_changes_of_an_operato
         with pytest.raises(Offline, match="without a quorum"):
             await revoked.snapshot(addresses[0])
         hub.heal()
-        await trio.groups[stale]._running.host.revocations.until(bool)
+        await machine_host_of(trio.groups[stale]).revocations.until(bool)
         with pytest.raises(PermissionDenied, match="is revoked"):
             await revoked.snapshot(addresses[0])
 

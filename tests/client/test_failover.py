@@ -18,6 +18,7 @@ from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing.linearizability import History, assert_linearizable
 from tests.client.processes import AnyClient, ClientProcess, with_clients
 from tests.coordination.cluster import Cluster
+from tests.support.probes import machine_host_of
 
 ADD = Counter.Increment(1)
 VALUE = Counter.Value()
@@ -271,7 +272,7 @@ def test_long_poll_moves_to_another_member_and_keeps_its_deadline() -> None:
 
 def test_cancelled_long_poll_is_released_on_the_member() -> None:
     with with_clients(KeyValue) as (cluster, clients):
-        waiting = cluster.group(cluster.leader)._running.host.watchers._index
+        waiting = machine_host_of(cluster.group(cluster.leader)).watchers._index
         process = clients.new(cluster.leader)
         task = process.start(lambda client: client.read_events(EventRequest(since=0, wait=60)))
         cluster.run_until(lambda: waiting)

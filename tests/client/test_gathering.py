@@ -20,6 +20,7 @@ from mosaik.transport import CloseReason
 from tests.client.member import member
 from tests.client.raw_links import LIMITS, close_code, frame, raw_link, receive
 from tests.planting import returns
+from tests.support.probes import applier_of, requests_of
 from tests.waiting import until
 
 ADD = Codec[Any](Counter().command_type).encode(Counter.Increment(1))
@@ -32,7 +33,7 @@ async def test_read_shares_a_barrier_only_until_its_round_starts(
     if has_bug:
         returns(Requests.may_join, True).plant(monkeypatch)
     async with member(Counter()) as node:
-        gathering = Gathering(node.group._running.requests)
+        gathering = Gathering(requests_of(node.group))
         held, barriers = list[tuple[Any, ...]](), list[asyncio.Future[int]]()
 
         def hold(*arguments: Any) -> None:
@@ -64,7 +65,7 @@ async def test_unanswered_round_delays_the_next_only_briefly() -> None:
 
 async def test_outcomes_that_split_parts_reach_their_own_calls() -> None:
     async with member(Counter()) as node:
-        gathering, results = Gathering(node.group._running.requests), list[tuple[int, int]]()
+        gathering, results = Gathering(requests_of(node.group)), list[tuple[int, int]]()
 
         def report(ids: list[int], outcomes: Outcomes, offset: int) -> None:
             results.extend(zip(ids, outcomes.results[offset:], strict=False))
@@ -117,7 +118,7 @@ async def test_single_command_is_checked_like_one_of_many(
 ) -> None:
     async def send() -> tuple[Outcome, bytes]:
         async with member(KeyValue()) as node:
-            epoch = node.group._running.host.applier.sessions.epoch
+            epoch = applier_of(node.group).sessions.epoch
             header = SessionId.generate(epoch, is_member=False).header(1, 1, b"")
             link = await raw_link(node, KeyValue())
             link.send(frame(Request(1, Kind.COMMAND, [header + command])))

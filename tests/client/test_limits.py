@@ -34,6 +34,7 @@ from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import CloseReason, tls
 from tests.client.member import ALONE, KEY, member
 from tests.client.raw_links import HEADER, LIMITS, close_code, frame, raw_link, receive
+from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
 ADD = Counter.Increment(1)
@@ -114,8 +115,8 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
 
 async def test_error_says_that_the_disk_of_the_member_is_full() -> None:
     async with member(Counter()) as node:
-        assert node.group._running.port.log_io is not None
-        node.group._running.port.log_io._set_blocked("disk_full", "no space")
+        assert port_of(node.group).log_io is not None
+        port_of(node.group).log_io._set_blocked("disk_full", "no space")
         await node.group.when().offline()
         async with node.client(Counter()) as client:
             with pytest.raises(Offline, match="its disk is full"):
@@ -144,7 +145,7 @@ async def test_refused_lock_waits_leave_nothing_on_the_member() -> None:
         link = await raw_link(node)
         link.send(frame(Request(1, Kind.LOCK_WAIT, [b""], 2)))
         (reply,) = await receive(link)
-        (served,) = node.group._running.state.clients
+        (served,) = replica_of(node.group).state.clients
         assert reply.outcome is Outcome.ERROR
         assert not vars(served)["_lock_waits"]
 
@@ -204,7 +205,7 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
         link = await raw_link(node, Map(str, bytes))
         (accepted,) = [each for each in node.hub.links if not each.initiator]
         query = Codec[object](machine.query_type).encode(Map.Get("k"))
-        (served,) = node.network.groups()._clients._services[node.group._running]._connections
+        (served,) = node.network.groups()._clients._services[replica_of(node.group)]._connections
         accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, [query]) for n in range(100))))
         node.hub.separate(link.remote, accepted.remote)
         monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)

@@ -40,9 +40,10 @@ from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.contract import CloseReason, Link
 from tests.client.member import ALONE, KEY, Member, member, operator_of
 from tests.client.trio import Trio, trio
-from tests.groups.fakes import FakeStore, World, fast
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.services.status.reports import codes, report_with
+from tests.support.fakes import FakeStore, World, fast
+from tests.support.probes import mesh_of, replica_of
 from tests.waiting import until
 
 __all__ = ["trio"]
@@ -107,7 +108,7 @@ async def test_only_durable_voter_of_two_is_not_removed() -> None:
     for node, store in ((volatile, "memory"), (durable, FakeStore())):
         builder = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_expect=1))
         groups.append(builder.with_state_machine(Counter()).with_log_storage(store).join())
-        await until(lambda: groups[-1]._running.state.voter.value)
+        await until(lambda: replica_of(groups[-1]).state.voter.value)
     try:
         async with Trio(world, {}, {}).operator(volatile) as operator:
             with pytest.raises(GroupError, match="only durable copy"):
@@ -138,7 +139,7 @@ async def test_first_status_shows_a_frozen_member_as_unreachable(
 ) -> None:
     monkeypatch.setattr(statuses, "REPLY_TIMEOUT", 0.05)
     leader, frozen, _ = trio.nodes
-    trio.groups[frozen]._running.mesh.statuses.describe = None
+    mesh_of(trio.groups[frozen]).statuses.describe = None
     async with trio.operator(leader) as operator:
         report = await operator.status()
     assert [each.peer for each in report.members if not each.bonded] == [frozen.peer.hex()]
@@ -344,7 +345,7 @@ async def test_faulty_backup_leaves_no_file(
         )
 
     async with member(Counter()) as node, operator_of(node) as operator:
-        data = b"".join([piece async for piece in stream_group(node.group._running)])
+        data = b"".join([piece async for piece in stream_group(replica_of(node.group))])
         monkeypatch.setattr(operations, "stream_group", stream)
         with pytest.raises(DialError if fault == "interrupted" else CorruptEntry):
             await operator.backup(tmp_path)

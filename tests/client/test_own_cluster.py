@@ -22,8 +22,9 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.services.server import affiliation, operator_protocol
 from mosaik.services.server.connection import ClientConnection
 from mosaik.transport import MemoryHub
-from tests.groups.fakes import KEY, fast
 from tests.planting import Bug, bug, edits, returns, skips
+from tests.support.fakes import KEY, fast
+from tests.support.probes import replica_of, view_of
 from tests.waiting import leave_time, until
 
 ONE = Counter.Increment(1)
@@ -196,7 +197,7 @@ async def client_of_an_empty_node_is_not_served_by_the_cluster_that_it_joins(hos
     (hosts.directory / "empty").mkdir(mode=0o700)
     (hosts.directory / "second" / "key").rename(hosts.directory / "empty" / "key")
     empty = await hosts.start("empty", expect=2)
-    await until(lambda: client.member == empty.network.peer and empty.group._running.view)
+    await until(lambda: client.member == empty.network.peer and view_of(empty.group))
     assert "not a member of cluster" in await failure_of(operator.revoke("anyone"), Offline)
     query = client.query(Counter.Value())
     await hosts.copy(empty)
@@ -344,7 +345,7 @@ async def test_client_follows_a_new_cluster_in_memory_past_a_member_that_reports
         await until(lambda: client.member == first.network.peer)
         for name in "ab":
             await hosts.start(name, first, expect=3, storage="memory")
-        state = first.group._running.state
+        state = replica_of(first.group).state
         await until(lambda: state.last_view and state.last_view.lost)
         assert (await client.execute(ONE)).result == 1
         assert (await operator.status()).role == "leader"

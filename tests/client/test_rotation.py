@@ -9,6 +9,7 @@ from mosaik.errors import LinkClosed, WrongKey
 from mosaik.machines import Counter
 from mosaik.services.server import acceptor, operator_protocol
 from tests.client.member import KEY, member, operator_of
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 BOTH = KEY.successor()
@@ -37,7 +38,7 @@ async def test_old_key_and_its_credentials_are_listed_and_then_open_nothing() ->
             assert report.keys == (NEW.fingerprint.hex(), KEY.fingerprint.hex())
 
             await node.group.finish_key_rotation()
-            await until(lambda: len(node.group._running.state.clients) == 1)
+            await until(lambda: len(replica_of(node.group).state.clients) == 1)
             # The name keeps what it owns.
             assert (await new.execute(Counter.Increment(1), idempotency_key="once")).result == 2
         for key in (KEY, KEY.issue("admin", role="operator")):

@@ -25,6 +25,7 @@ from tests.client.member import ALONE, KEY
 from tests.planting import Bug, Patches, bug, edits, returns, wraps
 from tests.platforms import needs_linux
 from tests.replica.log.rollbacks import Server
+from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
 pytestmark = [needs_linux("record locks"), pytest.mark.slow_variants]
@@ -72,7 +73,7 @@ class Host:
 
     @property
     def running(self) -> RunningGroup:
-        return self.group._running
+        return replica_of(self.group)
 
     @property
     def witnessed(self) -> int:
@@ -343,4 +344,4 @@ async def test_store_is_exclusive_unless_it_is_on_a_server(tmp_path: Path, kind:
         builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
         group = builder.with_state_machine(Counter()).with_log_storage(storage).join()
         await group.when().online()
-        assert group._running.port.is_store_exclusive == (kind != "server")
+        assert port_of(group).is_store_exclusive == (kind != "server")

@@ -11,7 +11,7 @@ import pytest
 from mosaik import Group, Operator
 from mosaik.machines import Counter
 from tests.client.member import KEY
-from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.support.fakes import FakeNode, FakeStore, World, fast
 from tests.waiting import until
 
 #: No election may happen unless a test causes one, also on a loaded machine.

@@ -41,7 +41,8 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 from mosaik.tickets import Hs256, Jwt
 from mosaik.transport import MemoryHub
-from tests.groups.fakes import KEY, fast
+from tests.support.fakes import KEY, fast
+from tests.support.probes import replica_of
 from tests.waiting import turns, until
 
 ALONE: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=1, bootstrap_delay=0.01)}
@@ -100,7 +101,7 @@ async def test_pending_wait_does_not_keep_dropped_collection_running(wait: str) 
     async with Network("test", transport=MemoryHub().bind) as network:
         cell = Cell.writer(network, "cell", int, **ALONE)
         await cell.when().online()
-        running, pending = cell.group._running, asyncio.ensure_future(waits[wait](cell))
+        running, pending = replica_of(cell.group), asyncio.ensure_future(waits[wait](cell))
         del cell
         await until(running.task.done)
         (outcome,) = await asyncio.gather(pending, return_exceptions=True)

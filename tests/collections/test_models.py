@@ -24,7 +24,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.replica.state import GroupState
 from mosaik.transport import MemoryHub
 from tests.collections.models import CASES, Case
-from tests.groups.fakes import KEY, fast
+from tests.support.fakes import KEY, fast
 
 Step = tuple[str, tuple[Any, ...]]
 #: Opens the collection with the state that it had when it was closed.

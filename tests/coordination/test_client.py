@@ -14,6 +14,7 @@ from mosaik.errors import Compacted, ConfigError, LockUnavailable, Rejected
 from mosaik.machines import KeyValue
 from mosaik.state_machine.protocol.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from tests.client.member import member
+from tests.support.probes import machine_host_of
 from tests.waiting import until
 
 
@@ -85,9 +86,9 @@ async def test_waiters_for_locks_and_watches_do_not_share_a_limit() -> None:
 
         async with lock:
             waiters = asyncio.gather(*(contend() for _ in range(6)))
-            await until(lambda: node.group._running.host.watchers.waiting == 6 or waiters.done())
+            await until(lambda: machine_host_of(node.group).watchers.waiting == 6 or waiters.done())
             event = asyncio.ensure_future(anext(kv.watch(since=await kv.revision())))
-            await until(lambda: node.group._running.host.watchers.waiting == 7 or event.done())
+            await until(lambda: machine_host_of(node.group).watchers.waiting == 7 or event.done())
             await kv.put("a", b"")
             assert (await event).key == "a"
         await waiters

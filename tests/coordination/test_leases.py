@@ -23,6 +23,7 @@ from mosaik.replica.apply.replay.clock import LeaderClock
 from mosaik.state_machine.protocol.state_machine import Timers
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode
+from tests.support.probes import requests_of
 
 Scenario = Callable[[Cluster], None]
 Bug = Callable[[pytest.MonkeyPatch], None]
@@ -160,7 +161,7 @@ def confirmation_of_a_renewal_is_late(cluster: Cluster) -> None:
     holder = cluster.followers[0]
     lease = hold(cluster, holder)
     cluster.run_for(0.7)
-    cluster.run_until(lambda: cluster.group(holder)._running.requests.commands_pending)
+    cluster.run_until(lambda: requests_of(cluster.group(holder)).commands_pending)
     cluster.loop(holder).pause()
     cluster.run_for(0.55)
     cluster.loop(holder).resume()

@@ -21,8 +21,9 @@ from mosaik.machines.key_value import GetClaim, Grant, Renew, Revoke
 from mosaik.primitives.peer import SecretKey
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.transport import MemoryHub
-from tests.groups.fakes import KEY, fast
 from tests.replica.snapshots.harness import force_new_cluster
+from tests.support.fakes import KEY, fast
+from tests.support.probes import applier_of, replica_of
 from tests.waiting import until
 
 AnyGroup = Group[Any, Any, Any]
@@ -159,7 +160,7 @@ async def test_revisions_start_above_wall_clock_and_earlier_ones_are_compacted(s
     await group.execute(Seats.reserve("new"))
     with pytest.raises(Compacted, match="earlier cluster"):
         await anext(watch(group, since=saved))
-    history = internals_of(group._running.machine).event_history
+    history = internals_of(replica_of(group).machine).event_history
     assert history is not None
     assert history.compacted > max(saved, now)
     assert (await anext(watch(group, since=history.compacted))).key == "new"
@@ -200,7 +201,7 @@ async def test_reads_of_a_client_do_not_continue_in_next_cluster(site: Site) -> 
 async def test_idempotency_key_outlasts_its_cluster(site: Site) -> None:
     first = await (await site.start()).execute(Put("k", b""), idempotency_key="a")
     group = await site.replace()
-    assert not group._running.host.applier.sessions
+    assert not applier_of(group).sessions
     repeat = await group.execute(Put("k", b""), idempotency_key="a")
     assert (repeat, repeat.result) == (first, first.result)
 

@@ -25,6 +25,7 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 from tests.client.credentials import OPS, OTHER, READER, WEB
 from tests.client.member import KEY, member
 from tests.client.raw_links import ask, is_denial, raw_link
+from tests.support.probes import machine_host_of
 from tests.waiting import until
 
 LIMITED = KEY.issue("limited", role="write", prefixes=["a/", "é/"])
@@ -133,7 +134,7 @@ async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks() 
         lock = Lock(client, "a/lock")
         async with lock:
             waiter = asyncio.ensure_future(lock.acquire())
-            await until(lambda: node.group._running.host.watchers.waiting)
+            await until(lambda: machine_host_of(node.group).watchers.waiting)
         await (await waiter).release()
 
 

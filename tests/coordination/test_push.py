@@ -19,11 +19,12 @@ from tests.client.member import KEY, Member, member
 from tests.client.processes import with_clients
 from tests.client.raw_links import LIMITS, frame, raw_link
 from tests.coordination.watching import take
+from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
 
 
 def waiting(node: Member) -> int:
-    return node.group._running.host.watchers.waiting
+    return machine_host_of(node.group).watchers.waiting
 
 
 async def open_watch(node: Member, kv: KV, *, details: bool = False) -> Watch[bytes | None]:
@@ -64,7 +65,7 @@ async def test_watch_that_is_not_read_holds_two_pages_and_loses_nothing() -> Non
 async def test_member_stops_pushing_to_a_client_that_does_not_read() -> None:
     async with member(KeyValue()) as node:
         link = await raw_link(node, KeyValue())
-        (connection,) = node.group._running.state.clients
+        (connection,) = replica_of(node.group).state.clients
         assert isinstance(connection, ClientConnection)
         payload = event_request_codec.encode(EventRequest("k", since=0, wait=60))
         link.send(frame(Request(1, Kind.FOLLOW, [payload] * 100)))

@@ -16,12 +16,12 @@ from mosaik.machines import KeyValue
 from mosaik.replica import driver
 from mosaik.replica.log.io import slow_write_timeout
 from mosaik.replica.port import CorePort
-from mosaik.services.status.build import build_report
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.checks.key_value import HISTORY_EVENTS
 from tests.simulation.world import client as client_module
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.node import SimNode
+from tests.support.probes import report_of
 
 
 @pytest.mark.parametrize("handle", [Lock, Election, KV.lease])
@@ -67,7 +67,7 @@ def slow_down(node: SimNode, seconds: float) -> None:
 
 def problems(cluster: Cluster, node: SimNode) -> set[str]:
     with cluster.loop(node).as_running():
-        return {each.code for each in build_report(cluster.group(node)._running).problems}
+        return {each.code for each in report_of(cluster.group(node)).problems}
 
 
 FAULTS: dict[str, Callable[[Cluster, SimNode], object]] = {

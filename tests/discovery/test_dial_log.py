@@ -16,7 +16,7 @@ from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing import free_ports
 from mosaik.transport import resolver
-from tests.internals import discovery_of
+from tests.support.probes import discovery_of
 from tests.waiting import until
 
 

@@ -22,9 +22,9 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.replica.bonds import bootstrap_guard
 from mosaik.transport import MemoryHub
 from tests.discovery import mdns_starts
-from tests.groups.fakes import KEY, fast
-from tests.internals import discovery_of
 from tests.processes.support.namespaces import NetworkNamespaces
+from tests.support.fakes import KEY, fast
+from tests.support.probes import discovery_of
 from tests.waiting import leave_time, until
 
 pytest.importorskip("zeroconf")

@@ -19,8 +19,8 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeer
 from mosaik.replica.bonds import bootstrap_guard
 from mosaik.transport import CloseReason, MemoryHub, TlsTransport
 from tests.discovery.conftest import Attacker
-from tests.groups.fakes import KEY, fast
-from tests.internals import discovery_of
+from tests.support.fakes import KEY, fast
+from tests.support.probes import discovery_of
 from tests.waiting import leave_time, until
 
 if TYPE_CHECKING:

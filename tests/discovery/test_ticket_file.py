@@ -15,9 +15,10 @@ from mosaik.discovery.ticket_file import CLOCK_SKEW, TicketFile
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS
 from mosaik.services.status.problems.diagnosis import own_problems
 from mosaik.tickets import Jwt, JwtTicketBuilder, Ticket
-from tests.groups.fakes import FAST, KEY
 from tests.planting import Change, edits, returns, skips
 from tests.platforms import needs_posix
+from tests.support.fakes import FAST, KEY
+from tests.support.probes import replica_of
 from tests.tickets.forge import ED, ES, OTHER
 from tests.waiting import until
 
@@ -165,7 +166,7 @@ async def test_node_follows_a_mounted_secret_and_reports_its_loss(
         await mount("2")
         async with network.groups().with_key(KEY).with_consensus_config(FAST).join() as group:
             await group.when().online()
-            running = group._running
+            running = replica_of(group)
             (tmp_path / "..data").unlink()
             await until(lambda: running.node.has_bad_ticket_file)
             report = await group.inspect()

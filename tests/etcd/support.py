@@ -24,6 +24,7 @@ from mosaik.machines import KeyValue
 from mosaik.primitives.access import Access
 from mosaik.transport.address import HostPort
 from mosaik.transport.memory import MemoryHub
+from tests.support.probes import replica_of, requests_of
 
 _METHODS = {**METHODS, "HealthCheck": HEALTH_CHECK, "HealthWatch": HEALTH_WATCH}
 
@@ -224,7 +225,7 @@ async def members(
             started.append(Member(network, await stack.enter_async_context(group)))
         for member in started:
             await member.group.when().online()
-            await member.group._running.state.voter.until(bool)
+            await replica_of(member.group).state.voter.until(bool)
         yield started
 
 
@@ -232,4 +233,4 @@ DENIED = "^7 etcdserver: permission denied"
 
 
 async def revoke(member: Member, name: str) -> None:
-    await member.group._running.requests.change_access(Access(revoked=frozenset([name])))
+    await requests_of(member.group).change_access(Access(revoked=frozenset([name])))

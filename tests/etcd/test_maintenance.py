@@ -16,6 +16,7 @@ from mosaik.etcd.store import member_id
 from mosaik.machines.key_value import SetQuota
 from tests.etcd.certificates import Authority
 from tests.etcd.support import DENIED, Failed, GrpcClient, Member, connect, gateway, members
+from tests.support.probes import peer_of, replica_of
 from tests.waiting import until
 
 
@@ -32,7 +33,7 @@ async def test_maintenance_under_tls_needs_an_operator(
         calls: dict[str, dict[str, Any]] = {
             **{name: {} for name in ("UserList", "RoleList", "Defragment", "Hash", "HashKV")},
             "Alarm": {"action": "DEACTIVATE", "alarm": "NOSPACE"},
-            "MoveLeader": {"targetID": member_id(member.group._running.node.peer)},
+            "MoveLeader": {"targetID": member_id(peer_of(member.group))},
         }
         for method, fields in calls.items():
             await client.log_in(key.issue("app", role="write"))
@@ -60,9 +61,9 @@ async def test_move_leader_needs_allow_admin_even_on_loopback(tmp_path: Path) ->
 @pytest.mark.slow
 async def test_move_leader_is_served_by_the_leader_for_a_voter(tmp_path: Path) -> None:
     async with members(tmp_path, 2) as group:
-        state = group[0].group._running.state
-        old, new = sorted(group, key=lambda it: it.group._running.node.peer != state.leader.value)
-        peer = new.group._running.node.peer
+        state = replica_of(group[0].group).state
+        old, new = sorted(group, key=lambda it: peer_of(it.group) != state.leader.value)
+        peer = peer_of(new.group)
         async with connect(old.address) as leader, connect(new.address) as follower:
             with pytest.raises(Failed, match=r"^9 etcdserver: not leader"):
                 await follower.call("MoveLeader", targetID=member_id(peer))

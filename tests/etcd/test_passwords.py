@@ -27,6 +27,7 @@ from mosaik.services.server import admission
 from tests.etcd.certificates import Authority
 from tests.etcd.support import DENIED, Failed, GrpcClient, Member, connect, members, revoke
 from tests.replica.bonds.dated_tickets import DatedValidator
+from tests.support.probes import replica_of, requests_of
 from tests.waiting import until
 
 KEY = GroupKey.generate()
@@ -83,7 +84,7 @@ async def test_credential_that_is_limited_to_names_can_make_no_call(
     with pytest.raises(Failed, match=FAILED):
         await client.log_in(limited)
     # Its holder can compute the token without logging in.
-    client.metadata["token"] = Passwords(member.group._running)._token(limited).decode()
+    client.metadata["token"] = Passwords(replica_of(member.group))._token(limited).decode()
     before = member.group.applied
     for name in METHODS.keys() - {"Authenticate"}:
         with pytest.raises(Failed, match=DENIED):
@@ -174,7 +175,7 @@ async def test_end_of_a_credential_ends_its_streams_and_no_others(
     brief = KEY.issue("brief", role="write", expires_in=1000)
     await client.log_in(brief)
     streams = [client.open("LeaseKeepAlive"), await client.watch(key=b"a")]
-    listed = member.group._running.state.clients.values()
+    listed = replica_of(member.group).state.clients.values()
     assert list(listed) == [("etcd (brief)", 0)]
     if end == "revocation":
         await revoke(member, "brief")
@@ -214,7 +215,7 @@ async def test_expiry_during_a_write_does_not_invite_a_repeat(
     member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await client.log_in(KEY.issue("brief", role="write", expires_in=1000))
-    requests = member.group._running.requests
+    requests = requests_of(member.group)
     execute = requests.execute_in_session
     with time_machine.travel(time.time()) as clock:
 
@@ -241,7 +242,7 @@ async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
     ):
         with pytest.raises(Failed, match=r"^9 .* accepts no passwords"):
             await client.log_in(credential)
-        client.metadata["token"] = Passwords(member.group._running)._token(credential).decode()
+        client.metadata["token"] = Passwords(replica_of(member.group))._token(credential).decode()
         with pytest.raises(Failed, match=INVALID):
             await client.call("Put", key=b"a")
 

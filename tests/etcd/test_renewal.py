@@ -11,14 +11,14 @@ import time_machine
 
 from mosaik import GroupKey
 from mosaik.etcd import server
-from mosaik.services.status import build_report
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, Member, connect, members
+from tests.support.probes import replica_of, report_of
 from tests.waiting import until
 
 
 def codes(member: Member) -> list[str]:
-    problems = build_report(member.group._running).problems
+    problems = report_of(member.group).problems
     return [each.code for each in problems if each.code.startswith(("certificate", "credential"))]
 
 
@@ -62,7 +62,7 @@ async def test_credential_is_reported_before_and_after_its_end_until_renewed(
             clock.shift(200)
             with pytest.raises(Failed):
                 await client.call("Put", key=b"a")
-            await until(lambda: not member.group._running.state.clients)
+            await until(lambda: not replica_of(member.group).state.clients)
             assert codes(member) == ["credential_expired"]
             await client.log_in(key.issue("app", role="write", expires_in=1000))
             assert codes(member) == []

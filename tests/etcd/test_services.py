@@ -16,6 +16,7 @@ from mosaik.machines.key_value import Get, GetUsage, Page, Put, Range, Transacti
 from mosaik.transport.memory import MemoryHub
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, members
+from tests.support.probes import requests_of
 from tests.waiting import until
 
 
@@ -72,7 +73,7 @@ async def test_write_in_flight_at_a_failover_is_applied_once(
         async with connect(follower.address, tls) as client:
             await client.call("Put", key=b"a")
             # The leader has appended the commands, but the follower never learns where.
-            requests = follower.group._running.requests
+            requests = requests_of(follower.group)
             monkeypatch.setattr(requests, "_on_accepted", fail_instead_of_replying)
             replies = await asyncio.gather(*(client.call("Put", key=b"a") for _ in range(8)))
         hub.heal()

@@ -17,6 +17,7 @@ from mosaik.machines.key_value import Get, Put
 from mosaik.replica.calls.results import Watch
 from tests.etcd.certificates import Authority
 from tests.etcd.support import DENIED, Failed, Member, connect, members, revoke
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -134,7 +135,7 @@ async def test_read_that_waits_across_a_revocation_learns_nothing(
     method: str,
     fields: dict[str, Any],
 ) -> None:
-    running = member.group._running
+    running = replica_of(member.group)
     query = running.requests.query
 
     async def query_late(request: Any, *, is_strong: bool) -> Any:

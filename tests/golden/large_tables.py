@@ -25,6 +25,7 @@ from mosaik import (
     task,
 )
 from mosaik.services.purge.progress import report_purge
+from tests.support.probes import replica_of
 
 RowPlace = Literal["file", "memory"]
 
@@ -125,7 +126,7 @@ async def check_large_tables(data_dir: Path, rows: RowPlace) -> None:
         assert [each.done for each in report.sweeps] == [_OBSTACLE] * len(_STAGES)
         (periodic,) = await group.tasks.list(function="audit")
         assert (periodic.cron, periodic.state) == ("0 3 * * * Europe/Berlin", "paused")
-        purge = await report_purge(group._running)
+        purge = await report_purge(replica_of(group))
         assert purge.index
         assert not purge.outstanding
 

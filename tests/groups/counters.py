@@ -12,7 +12,8 @@ from mosaik import Network
 from mosaik.groups import ConsensusConfig, Group
 from mosaik.machines import Counter
 from mosaik.primitives.ids import PeerId
-from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import FAST, KEY, FakeNode, FakeStore, World, fast
+from tests.support.probes import view_of
 
 CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
 
@@ -48,7 +49,7 @@ async def formed(
 
 def voters(group: CounterGroup) -> list[bytes]:
     """Return the voters in this node's configuration."""
-    view = group._running.view
+    view = view_of(group)
     assert view is not None
     return [replica.peer for replica in view.configuration.voters]
 

@@ -20,7 +20,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.replica.log.storage_choice import StorageChoice
 from mosaik.storage import Description
 from mosaik.tickets import Expiration, Hs256, Jwt
-from tests.groups.fakes import FAST, KEY, FakeNode, FakeStore, World
+from tests.support.fakes import FAST, KEY, FakeNode, FakeStore, World
 
 
 @pytest_asyncio.fixture

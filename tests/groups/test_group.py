@@ -22,7 +22,8 @@ from mosaik.groups.when import When
 from mosaik.machines import ApplyContext, Counter, NoOp
 from mosaik.primitives.position import IndexRange
 from tests.groups.counters import CounterGroup, close_all, formed, join, settle, voters
-from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
+from tests.support.fakes import FAST, KEY, FakeStore, World, fast
+from tests.support.probes import replica_of
 from tests.waiting import turns, until
 
 
@@ -146,7 +147,7 @@ async def test_truncated_command_is_retried(world: World) -> None:
 @pytest.mark.slow
 async def test_close_transfers_leadership_and_keeps_membership(world: World) -> None:
     nodes, groups = await formed(world)
-    stores = [group._running.storage for group in groups]
+    stores = [replica_of(group).storage for group in groups]
     await groups[0].execute(Counter.Increment(3))
     leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
     rest = [group for i, group in enumerate(groups) if i != leader]
@@ -168,7 +169,7 @@ async def test_close_transfers_leadership_and_keeps_membership(world: World) -> 
 async def test_leave_removes_voter_and_deletes_log(world: World) -> None:
     _, groups = await formed(world)
     await groups[0].execute(Counter.Increment(3))
-    store = groups[0]._running.storage.storage
+    store = replica_of(groups[0]).storage.storage
     assert isinstance(store, FakeStore)
     await groups[0].leave()
     assert store.deletions == 1
@@ -387,7 +388,7 @@ async def test_garbage_collected_handle_warns_and_closes_group(world: World) -> 
     node = await world.node()
     group = join(node)
     await group.when().online()
-    task = group._running.task
+    task = replica_of(group).task
     held = [group]
     del group
     with pytest.warns(ResourceWarning, match="never closed"):
@@ -406,7 +407,7 @@ async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
         "query": lambda it: it.query(Counter.Value()),
     }
     group = join(await world.node(), config=fast(forward_timeout=30, query_timeout=30))
-    running = group._running
+    running = replica_of(group)
     if call == "query":  # It is refused while the store is being opened.
         await until(lambda: running.view is not None)
     pending = calls[call](group)
@@ -431,7 +432,7 @@ async def test_dropped_handle_with_pending_wait_departs_ends_and_leaves_the_acti
         group = join(node)
         await asyncio.gather(group.when().voter(), peer.when().voter())
         (bond,) = peer.bonds()
-        task, when = group._running.task, group.when()
+        task, when = replica_of(group).task, group.when()
         pending = waits[wait](when)
         del group
 

@@ -12,6 +12,7 @@ from mosaik.groups import Group, leadership
 from mosaik.replica.state import GroupState, StatePublisher
 from tests.planting import Change, edits
 from tests.support.members import Members
+from tests.support.probes import port_of, replica_of
 from tests.waiting import turns, until
 
 
@@ -71,7 +72,7 @@ async def test_work_ends_in_a_partition_and_resumes_with_a_higher_token(members:
 
 async def test_work_starts_online_and_its_error_is_raised(members: Members) -> None:
     async def work(_: int) -> None:
-        raise LookupError(group._running.state.online.value)
+        raise LookupError(replica_of(group).state.online.value)
 
     async with await alone(members) as group:
         with pytest.raises(LookupError) as raised:
@@ -83,7 +84,7 @@ async def test_work_ends_when_the_store_is_detached(members: Members) -> None:
     job = Job()
     async with await alone(members) as group, running(group.while_leader(job)):
         await until(lambda: job.events)
-        group._running.port.publisher.on_detached()
+        port_of(group).publisher.on_detached()
         assert -job.events[0] in await job.settled()
 
 

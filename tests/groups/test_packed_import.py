@@ -50,6 +50,7 @@ from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.member import KEY, member
 from tests.groups.upgrades.rollout import NEW, rollout
 from tests.planting import Change, edits
+from tests.support.probes import replica_of
 
 
 @dataclass
@@ -211,7 +212,7 @@ def eager_packs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def counts_of(group: Any) -> dict[str, dict[str, int]]:
-    return dict(group._running.activity.commands.by_name)
+    return dict(replica_of(group).activity.commands.by_name)
 
 
 async def history_of(group: Any) -> list[Any]:

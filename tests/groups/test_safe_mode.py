@@ -12,9 +12,9 @@ import pytest
 from mosaik import Machine, Operator, command, query
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, VersionNotInForce
 from mosaik.machines import Counter
-from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.support import Nodes
 from tests.services.status.reports import codes
+from tests.support.fakes import KEY, World
 from tests.waiting import until
 
 MIGRATIONS: Final[list[int]] = []

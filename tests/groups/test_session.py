@@ -24,6 +24,7 @@ from mosaik.replica.sessions.keys import pages, results
 from tests.client.processes import with_clients
 from tests.coordination.cluster import simulated
 from tests.groups.simulated_calls import ADD, add, deafen, start, value
+from tests.support.probes import port_of, replica_of
 
 
 @pytest.mark.slow_variants
@@ -52,7 +53,7 @@ def test_command_whose_reply_is_lost_gets_its_result(snapshot_entries: int) -> N
             cluster.finish(add(cluster, leader, 0))
         heal()
         assert cluster.finish(task).result == value(cluster, node) == 5
-        restored = cluster.group(node)._running.port.activity.counters.snapshots_restored
+        restored = port_of(cluster.group(node)).activity.counters.snapshots_restored
         assert bool(restored) == bool(snapshot_entries)
 
 
@@ -137,7 +138,7 @@ def test_command_after_its_session_has_expired_survives_a_failover(
 def test_group_has_no_session_or_deadline_unless_it_executes() -> None:
     with simulated(Counter) as cluster:
         node = cluster.leader
-        running = cluster.group(node)._running
+        running = replica_of(cluster.group(node))
         cluster.finish(start(cluster, node, lambda group: group.feed(ADD(1))))
         cluster.run_for(1)
         assert (value(cluster, node), len(running.host.applier.sessions)) == (1, 0)

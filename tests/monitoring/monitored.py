@@ -7,7 +7,7 @@ from typing import Any
 from mosaik import GroupKey, Network
 from mosaik.groups import Group
 from mosaik.machines import Counter
-from tests.groups.fakes import FAST
+from tests.support.fakes import FAST
 
 
 async def start_group(network: Network, machine: Any = None) -> Group[Any, Any, Any]:

@@ -31,6 +31,7 @@ from mosaik.storage.url import StorageURL
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from tests.monitoring.endpoint import WAITING, get_until, http_client, join, served_node
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
+from tests.support.probes import mesh_of
 
 REPORTS = ("/healthz", "/readyz", "/status", "/metrics", "/dashboard/data")
 
@@ -168,7 +169,7 @@ async def test_report_of_one_group_asks_only_its_members(monkeypatch: pytest.Mon
         for path in ("/dashboard/data", "/status"):
             response = await http.get(path, params={"group": shown.id.short})
             assert shown.id.hex() in response.text
-        assert asked == {shown._running.mesh.statuses}
+        assert asked == {mesh_of(shown).statuses}
 
 
 @pytest.mark.slow_variants

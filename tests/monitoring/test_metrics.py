@@ -29,6 +29,7 @@ from tests.docs.pages import DOCS
 from tests.monitoring.metrics import RULES, dashboard_queries, registry_of
 from tests.monitoring.monitored import start_group
 from tests.services.operations.post_office import Office
+from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
 REFERENCE = (DOCS / "reference" / "metrics.md").read_text()
@@ -62,8 +63,8 @@ async def registry(
         group.bonds().refused["INVALID_PROOF"] += 1
         await KV(group).put("key", b"")
         for _ in range(3):
-            group._running.port.call_health.on_use("query", "total", "time", 0.7)
-            group._running.port.call_health.on_failure("query", "total", KeyError())
+            port_of(group).call_health.on_use("query", "total", "time", 0.7)
+            port_of(group).call_health.on_failure("query", "total", KeyError())
         async with (
             network.streams().produce(int, name="numbers", public=True),
             await start_group(network, Office()),
@@ -148,7 +149,7 @@ async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_pro
         series = len(generate_latest(registry).splitlines())
         async with await start_group(network) as omitted:
             await omitted.execute(Counter.Increment(1))
-            omitted._running.state.write_blocker = "disk_full"
+            replica_of(omitted).state.write_blocker = "disk_full"
             value = registry.get_sample_value
             assert len(generate_latest(registry).splitlines()) == series
             assert value("mosaik_groups_omitted") == 1

@@ -14,6 +14,7 @@ from mosaik.errors import GroupTerminated
 from mosaik.machines import Counter
 from tests.monitoring.monitored import start_group
 from tests.services.status.reports import Broken
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -53,7 +54,7 @@ async def test_group_that_an_error_ended_is_listed_until_its_handle_is_closed() 
         async with await start_group(network, Broken()) as group:
             with pytest.raises(GroupTerminated):
                 await group.execute(Counter.Increment(1))
-            await group._running.wait_ended()
+            await replica_of(group).wait_ended()
             (report,) = network.monitor().status().groups
             assert [each.code for each in report.problems] == ["ended"]
         assert network.monitor().status().groups == ()

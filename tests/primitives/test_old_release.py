@@ -25,8 +25,8 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.golden import unpack
-from tests.internals import discovery_of
 from tests.planting import edits
+from tests.support.probes import discovery_of
 
 STEPS: Final = (
     r"written by mosaik 0\.12 or earlier.*`mosaik snapshot`.*majority.*0\.13\.0, run `mosaik log convert`"

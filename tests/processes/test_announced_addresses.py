@@ -17,8 +17,8 @@ import pytest
 from mosaik import Network
 from mosaik.errors import ConfigError
 from mosaik.transport import resolver
-from tests.internals import discovery_of
 from tests.processes.support.namespaces import NetworkNamespace, NetworkNamespaces
+from tests.support.probes import discovery_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.root

@@ -24,7 +24,7 @@ from mosaik.replica.requests.owner import Requests
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.transfer import SnapshotTransfers
 from mosaik.replica.state import GroupState
-from tests.groups.fakes import KEY
+from tests.support.fakes import KEY
 
 ME = Replica(b"p" * 32, b"s" * 16, 0)
 

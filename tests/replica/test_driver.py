@@ -28,8 +28,8 @@ from mosaik.replica.apply import pacing
 from mosaik.replica.bonds.bond import BondTable
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.request import Request, resolve_each
-from tests.groups.fakes import FAST
 from tests.replica.scripted import Runtime, ScriptedCore, increments
+from tests.support.fakes import FAST
 from tests.waiting import turns, until
 
 

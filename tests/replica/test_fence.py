@@ -24,8 +24,9 @@ from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.memory import MemoryHub
 from tests.etcd.support import Failed, connect, members
-from tests.groups.fakes import KEY, fast
 from tests.replica.snapshots.harness import ONE, VALUE, AnyGroup, files
+from tests.support.fakes import KEY, fast
+from tests.support.probes import driver_of, replica_of, requests_of
 from tests.waiting import until
 
 
@@ -37,11 +38,11 @@ def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def is_fenced(group: AnyGroup) -> bool:
-    return bool(group._running.state.fenced.value)
+    return bool(replica_of(group).state.fenced.value)
 
 
 def machine_of(group: AnyGroup) -> Any:
-    return group._running.machine
+    return replica_of(group).machine
 
 
 def tamper(group: AnyGroup, **attributes: object) -> None:
@@ -195,7 +196,7 @@ async def test_lost_snapshot_is_not_replaced_from_fenced_member(cluster: Cluster
     assert not files(cluster.root / "1")
     await cluster.start(0)
     needy = await cluster.start(1)
-    await until(lambda: needy._running.state.leader.value is not None)
+    await until(lambda: replica_of(needy).state.leader.value is not None)
     await asyncio.sleep(2)
     assert not files(cluster.root / "1")
     await cluster.start(2)
@@ -254,10 +255,10 @@ async def test_commands_in_flight_end_without_result(cluster: Cluster) -> None:
     odd, *_ = await cluster.form(Counter(), Counter(), Counter())
     await cluster.stop(1)
     sent = odd.execute(ONE)
-    while not odd._running.requests._in_flight.count:
+    while not requests_of(odd)._in_flight.count:
         await asyncio.sleep(0)
     queued = odd.execute(ONE)
-    odd._running._driver.fence.engage(1)
+    driver_of(odd).fence.engage(1)
     with pytest.raises(errors.OutcomeUnknown, match="fenced"):
         await sent
     with pytest.raises(errors.Offline, match="fenced"):

@@ -33,6 +33,7 @@ from tests.replica.snapshots.harness import (
 )
 from tests.storage.stores import encrypted_stores, require
 from tests.storage.support import PEER, entries, identity
+from tests.support.probes import counters_of, replica_of, snapshots_of
 from tests.waiting import until
 
 slow = pytest.mark.slow
@@ -245,7 +246,7 @@ async def test_rescue_outlasts_transient_error_and_acknowledges_nothing_meanwhil
         with patch.object(file_guard, "all_segments", side_effect=error) as copying:
             shutil.rmtree(data)
             if is_busy:  # A large write looks for free space, and so notices before the check does.
-                store = group._running.store
+                store = replica_of(group).store
                 assert isinstance(store, EngineStore)
                 large = Change(log=bytes(32), segments=[(1, bytes(2 << 20))])
                 with store.exclusive() as engine, pytest.raises(StorageFull):
@@ -256,7 +257,7 @@ async def test_rescue_outlasts_transient_error_and_acknowledges_nothing_meanwhil
             await asyncio.sleep(1)
             assert not command.done() or command.exception()
         await asyncio.gather(command, return_exceptions=True)
-        await until(lambda: group._running.activity.counters.store_failures > 0, 30)
+        await until(lambda: counters_of(group).store_failures > 0, 30)
         await group.when().online()
         await group.execute(ONE, idempotency_key="once")
     assert not list(data.rglob("*.rescued"))
@@ -268,14 +269,14 @@ async def test_snapshots_that_a_removed_member_deletes_are_not_checked(tmp_path:
     store = FlakyStore(tmp_path / "snapshots")
     async with running(tmp_path, store=store) as group:
         await count_to_15(group)
-        with patch.object(group._running.snapshots, "find_lost", return_value=[]) as find_lost:
+        with patch.object(snapshots_of(group), "find_lost", return_value=[]) as find_lost:
 
             async def delete_slowly(_: str) -> None:
                 find_lost.reset_mock()
                 await asyncio.sleep(3)
 
             with patch.object(store, "delete", delete_slowly):
-                await group._running.delete()
+                await replica_of(group).delete()
         find_lost.assert_not_called()
 
 

@@ -27,8 +27,9 @@ from mosaik.replica.driver import Driver
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.requests.outcomes import InFlight
 from tests.groups.counters import CounterGroup, close_all, join
-from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.replica.log.store_faults import Fault, formed
+from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.probes import port_of, replica_of
 from tests.waiting import turns, until
 
 
@@ -64,7 +65,7 @@ async def test_group_that_ends_during_backoff_does_not_reopen_store(
 ) -> None:
     group = join(await world.node())
     await group.when().online()
-    running = group._running
+    running = replica_of(group)
     running._on_storage_error(StoragePoisoned("planted by the test"))
     await until(lambda: running.opened is None)
     running._on_fatal(InternalError("planted by the test"))
@@ -214,7 +215,7 @@ async def test_leave_interrupted_by_store_failure_is_outcome_unknown(world: Worl
     await turns()
     Fault(stores[other], StoragePoisoned)
     stores[other].fail = lambda batch: StoragePoisoned("planted by the test")
-    groups[other]._running.release_store(StoragePoisoned("planted"))
+    replica_of(groups[other]).release_store(StoragePoisoned("planted"))
     stores[other].gate.set()
     with pytest.raises(OutcomeUnknown, match="it may still happen"):
         await asked
@@ -280,7 +281,7 @@ async def test_quorum_restored_resolves_after_store_was_reopened(
         if i != cut:
             world.hub.separate(nodes[cut].peer, node.peer)
     await groups[cut].when().quorum_lost()
-    groups[cut]._running._on_storage_error(StoragePoisoned("planted by the test"))
+    replica_of(groups[cut])._on_storage_error(StoragePoisoned("planted by the test"))
     world.hub.heal()
     await groups[cut].when().online()
     await groups[cut].when().quorum_restored()
@@ -337,7 +338,7 @@ async def test_second_close_waits_for_end_after_first_was_cancelled(world: World
     assert not second.done(), "the store is still open"
     stores[leader].gate.set()
     await second
-    assert groups[leader]._running.task.done()
+    assert replica_of(groups[leader]).task.done()
     await asyncio.gather(pending, return_exceptions=True)
     await close_all(groups)
 
@@ -371,7 +372,7 @@ async def test_driver_stops_before_log_is_deleted(
     delete = OpenedLog.delete
 
     async def watched(opened: OpenedLog) -> None:
-        running.append(group._running.port.core is not None)
+        running.append(port_of(group).core is not None)
         await delete(opened)
 
     monkeypatch.setattr(OpenedLog, "delete", watched)

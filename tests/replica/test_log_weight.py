@@ -8,6 +8,7 @@ from mosaik import Group, GroupKey, Machine, command
 from mosaik.replica.snapshots.manager import SnapshotManager
 from tests.planting import returns
 from tests.support.members import Members
+from tests.support.probes import applier_of, snapshots_of, view_of
 from tests.waiting import turns
 
 STATE = 100_000
@@ -33,14 +34,14 @@ async def write_until_snapshot(
     group: Group[Any, Any, Any], length: int, bytes_at: dict[int, int] | None = None
 ) -> int:
     """Return the bytes of log just before the next snapshot. ``bytes_at`` gets the sums by index."""
-    manager, size = group._running.snapshots, 0
+    manager, size = snapshots_of(group), 0
     while manager.bytes_since_snapshot >= size:
         size = manager.bytes_since_snapshot
         await group.execute_many([Notes.put(1, length)] * (10 if length < 1000 else 1))
         await turns(5)
         await manager.wait_idle()
         if bytes_at is not None:
-            bytes_at[group.applied] = group._running.host.applier.applied_bytes
+            bytes_at[group.applied] = applier_of(group).applied_bytes
     return size
 
 
@@ -74,14 +75,14 @@ async def test_log_reaches_back_as_far_as_without_the_weight(members: Members) -
         await write_until_snapshot(group, 100)
     first = group.applied
     size = await write_until_snapshot(group, 100)
-    entry_size, view = size / (group.applied - first), group._running.view
+    entry_size, view = size / (group.applied - first), view_of(group)
     assert view is not None
     assert view.pruned_index > 100
     retained = (group.applied - view.pruned_index) * entry_size
     assert retained == pytest.approx(2 * STATE, rel=0.2), "a follower needs a snapshot sooner"
     await group.execute(Notes.put(1, 100))
     await group.snapshot()
-    view = group._running.view
+    view = view_of(group)
     assert view is not None
     assert view.pruned_index > first, "a requested snapshot must prune as `keep` says"
 
@@ -91,12 +92,12 @@ async def test_log_keeps_its_bytes_when_entries_change_their_size(
     members: Members, before: int, after: int
 ) -> None:
     group = await start(members)
-    applier = group._running.host.applier
+    applier = applier_of(group)
     bytes_at = {0: 0}
     retained: list[float] = []
     for length in [before] * 9 + [after] * 7:
         await write_until_snapshot(group, length, bytes_at)
-        view = group._running.view
+        view = view_of(group)
         assert view is not None
         pruned = max(size for index, size in bytes_at.items() if index <= view.pruned_index)
         retained.append((applier.applied_bytes - pruned) / STATE)

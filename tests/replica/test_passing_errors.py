@@ -20,7 +20,6 @@ from mosaik.replica.snapshots import restore
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.tickets.validator import validate_ticket
-from tests.groups.fakes import World
 from tests.replica.snapshots.harness import (
     ONE,
     VALUE,
@@ -33,6 +32,7 @@ from tests.replica.snapshots.harness import (
 )
 from tests.replica.snapshots.members import Members, count_and_prune
 from tests.replica.troubles import until_retried
+from tests.support.fakes import World
 
 NO_DESCRIPTORS = OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 OUTAGE = SnapshotUnavailable("503 Slow Down")

@@ -15,7 +15,8 @@ from mosaik.replica.bonds.wire import KeyProofs
 from mosaik.services.status.build import proven_key
 from mosaik.transport.multiplex import Substream
 from tests.groups.counters import CounterGroup, voters
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.probes import mesh_of, replica_of
 from tests.waiting import until
 
 BOTH = KEY.successor()
@@ -71,7 +72,7 @@ class Site:
 
         def is_proven(one: Member, other: Member) -> bool:
             common = next(each for each in one.accepted if each in other.accepted)
-            return proven_key(one.group._running, other.peer) == common
+            return proven_key(replica_of(one.group), other.peer) == common
 
         await until(lambda: all(is_proven(a, b) for a in self.members for b in self.members))
 
@@ -152,7 +153,7 @@ async def test_old_key_cannot_retire_any_key(site: Site, honest_key: GroupKey) -
     thief, one, two = await site.trio(KEY.successor(), honest_key, honest_key)
     with pytest.raises(GroupError, match="would lose the quorum"):
         await thief.group.finish_key_rotation()
-    mesh = thief.group._running.mesh
+    mesh = mesh_of(thief.group)
     for bond, (link, _) in mesh.keys._bonds.items():
         bond.send(KeyProofs(mesh._handshake.proof(link, by_initiator=link.initiator), floor=1))
     await thief.group.inspect()  # The replies follow the handling of that message.

@@ -10,7 +10,8 @@ import pytest
 from mosaik.groups import Consistency, Observer
 from mosaik.machines import Counter
 from tests.groups.counters import CounterGroup, close_all, join, settle
-from tests.groups.fakes import FakeStore, World, fast
+from tests.support.fakes import FakeStore, World, fast
+from tests.support.probes import applier_of, port_of
 from tests.waiting import until
 
 #: More than is applied in one turn of the event loop, or sent in one message.
@@ -77,7 +78,7 @@ async def test_inspect_reports_offline_until_the_log_is_applied(
 
     group = join(await world.node())
     with monkeypatch.context() as patch:
-        patch.setattr(group._running.host.applier, "advance", stalled)
+        patch.setattr(applier_of(group), "advance", stalled)
         await until(lambda: group.commit_index > 1)
         report = await group.inspect()
         assert (report.online, report.applied, report.commit_index) == (
@@ -99,8 +100,8 @@ async def test_voter_resolves_once_the_promotion_is_committed(world: World) -> N
 
     async def promoted(group: CounterGroup) -> None:
         await group.when().voter()
-        assert group._running.port.core is not None
-        core = group._running.port.core._core
+        assert port_of(group).core is not None
+        core = port_of(group).core._core
         index = min(at for at, listed in core.summary.configs if core.me in listed.voters)
         assert index <= group.commit_index
 

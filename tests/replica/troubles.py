@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from tests.replica.snapshots.harness import AnyGroup
+from tests.support.probes import counters_of, replica_of
 from tests.waiting import until
 
 
 async def until_retried(group: AnyGroup, counter: str) -> None:
-    counters = group._running.activity.counters
-    await until(lambda: getattr(counters, counter) > 4 or group._running.has_ended)
-    assert group._running.cause is None
+    counters = counters_of(group)
+    await until(lambda: getattr(counters, counter) > 4 or replica_of(group).has_ended)
+    assert replica_of(group).cause is None
 
 
 async def problems_of(group: AnyGroup) -> dict[str, str]:

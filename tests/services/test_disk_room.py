@@ -18,10 +18,11 @@ from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.services import disk_room
 from mosaik.services.disk_room import DiskRoom
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.groups.fakes import fast
 from tests.planting import edits
 from tests.storage.stores import require
+from tests.support.fakes import fast
 from tests.support.members import Member, Members
+from tests.support.probes import port_of, replica_of, snapshots_of
 from tests.waiting import until
 
 AnyGroup = Group[Any, Any, Any]
@@ -68,7 +69,7 @@ def new_map() -> Map[str, bytes]:
 
 
 def inventory(group: AnyGroup) -> Inventory:
-    return group._running.snapshots.require_inventory()
+    return snapshots_of(group).require_inventory()
 
 
 def hold_of(group: AnyGroup) -> LogHold:
@@ -153,9 +154,9 @@ async def test_pin_of_a_hung_upload_ends_once_nothing_is_spare(
 async def fill(member: Member, quota: Quota, left: int) -> None:
     """End the hold, which leaves free pages, and shrink the volume until ``left`` bytes are free."""
     hold_of(member.group).after = 1 << 60
-    member.group._running.port.wake()
+    port_of(member.group).wake()
     await until(lambda: inventory(member.group).pruned_index)
-    opened = member.group._running.opened
+    opened = replica_of(member.group).opened
     assert opened is not None
     await opened.check()
     quota.size = quota.used() + left

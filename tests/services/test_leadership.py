@@ -17,8 +17,9 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.services import leadership
 from mosaik.services.leadership import LeaderMover, preferred_leader
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import World, fast
 from tests.replica.bonds.many_groups import join_many
+from tests.support.fakes import World, fast
+from tests.support.probes import mesh_of, port_of, replica_of, view_of
 from tests.waiting import until
 
 Pair = tuple[CounterGroup, CounterGroup]
@@ -43,7 +44,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 async def close(groups: list[CounterGroup]) -> None:
     """Close groups without handing over their leadership, which could take an election timeout."""
     for each in groups:
-        each._running.request_stop()
+        replica_of(each).request_stop()
     await asyncio.gather(*(each.close() for each in groups))
 
 
@@ -52,22 +53,24 @@ def no_target(running: object) -> None:
 
 
 def peer_of(group: CounterGroup) -> PeerId:
-    return group._running.node.peer
+    return replica_of(group).node.peer
 
 
 def term_of(group: CounterGroup) -> int:
-    return group._running.view.term if group._running.view else 0
+    return view_of(group).term if view_of(group) else 0
 
 
 def preferred(replicas: list[CounterGroup]) -> CounterGroup:
     by_peer = {bytes(peer_of(each)): each for each in replicas}
     return by_peer[
-        preferred_leader(replicas[0]._running.config.group_id, dict.fromkeys(by_peer, (False, 1)))
+        preferred_leader(
+            replica_of(replicas[0]).config.group_id, dict.fromkeys(by_peer, (False, 1))
+        )
     ]
 
 
 def is_formed(group: CounterGroup) -> bool:
-    core = group._running.port.core
+    core = port_of(group).core
     return core is not None and len(core.reluctances()) == 3 and group.leader is not None
 
 
@@ -78,12 +81,12 @@ async def misplaced(world: World) -> AsyncIterator[Pair]:
     await until(lambda: all(map(is_formed, replicas)) and any(r.is_leader for r in replicas), 60)
     target = preferred(replicas)
     if target.is_leader:
-        await asyncio.gather(*(each._running.caught_up() for each in replicas))
-        target._running.port.resign()
+        await asyncio.gather(*(replica_of(each).caught_up() for each in replicas))
+        port_of(target).resign()
     await until(lambda: any(each.is_leader for each in replicas if each is not target), 60)
     leader = next(each for each in replicas if each.is_leader)
     await leader.execute(Counter.Increment(1))
-    await target._running.caught_up()
+    await replica_of(target).caught_up()
     yield leader, target
     await close(replicas)
 
@@ -92,8 +95,8 @@ async def run_rounds(mover: LeaderMover, group: CounterGroup) -> None:
     """Run two rounds for one group, far enough apart for its first move."""
     now = asyncio.get_running_loop().time()
     for at in (now, now + 1):
-        if mover._is_due(group._running, at):
-            await mover._move(group._running)
+        if mover._is_due(replica_of(group), at):
+            await mover._move(replica_of(group))
 
 
 def test_preferred_leaders_of_thousand_groups_are_even_and_stable() -> None:
@@ -124,7 +127,7 @@ async def test_leaders_spread_under_load_and_no_command_fails(
         while not target.is_leader:
             await asyncio.gather(*(each.execute(Counter.Increment(1)) for each in replicas))
             count += 3
-        await target._running.caught_up()
+        await replica_of(target).caught_up()
         assert await target.query(Counter.Value()) == count
 
     assert not all(preferred(replicas).is_leader for replicas in groups)
@@ -146,10 +149,10 @@ async def test_reluctant_node_gives_up_all_its_groups(
 
     async def resign_and_return(group: CounterGroup) -> None:
         term = term_of(group)
-        group._running.port.resign()
+        port_of(group).resign()
         await until(lambda: group.is_leader and term_of(group) >= term + 2, 60)
 
-    await asyncio.gather(*(each._running.caught_up() for each in reluctant))
+    await asyncio.gather(*(replica_of(each).caught_up() for each in reluctant))
     await asyncio.gather(*map(resign_and_return, willing))
     await close(willing + reluctant)
 
@@ -174,10 +177,10 @@ async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None
                 await asyncio.sleep(0.01)
 
     await move()
-    await leader._running.caught_up()
+    await replica_of(leader).caught_up()
     await target.transfer_leadership(peer_of(leader))
     await leader.execute(Counter.Increment(1))
-    await target._running.caught_up()
+    await replica_of(target).caught_up()
     await run_rounds(mover, leader)
     assert leader.is_leader
     # Without its bond to the preferred leader, the group could move to the third node.
@@ -191,7 +194,7 @@ async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None
 )
 async def test_leader_does_not_move_to_unfit_node(misplaced: Pair, change: dict[str, Any]) -> None:
     leader, target = misplaced
-    statuses = target._running.mesh.statuses
+    statuses = mesh_of(target).statuses
     describe = statuses.describe
     assert describe is not None
     statuses.describe = lambda: replace(describe(), **change)
@@ -203,7 +206,7 @@ async def test_leader_does_not_move_to_unfit_node(misplaced: Pair, change: dict[
 async def test_leader_moves_to_node_that_is_near_a_limit(misplaced: Pair) -> None:
     """Each node of a thousand groups is near the limit for groups, and their leaders must still spread."""
     leader, target = misplaced
-    statuses = target._running.mesh.statuses
+    statuses = mesh_of(target).statuses
     describe = statuses.describe
     assert describe is not None
     statuses.describe = lambda: replace(describe(), problems=("limit_nearly_reached",))
@@ -214,7 +217,7 @@ async def test_leader_moves_to_node_that_is_near_a_limit(misplaced: Pair) -> Non
 @pytest.mark.slow
 async def test_delay_restarts_with_new_bond_and_doubles_with_each_move(misplaced: Pair) -> None:
     leader, target = misplaced
-    mover, running = LeaderMover(list), leader._running
+    mover, running = LeaderMover(list), replica_of(leader)
     now, delay = asyncio.get_running_loop().time(), leadership._MIN_DELAY
     assert not mover._is_due(running, now)
     assert mover._is_due(running, now + delay)

@@ -18,8 +18,8 @@ from mosaik.streams import Gap, wire
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import CloseReason, Link
-from tests.internals import discovery_of
 from tests.streams.support import KEY, Nodes, Reader, Tick, consumer_of, producer_of
+from tests.support.probes import discovery_of
 from tests.waiting import leave_time, until
 
 ISSUER = Es256SigningKey.random()

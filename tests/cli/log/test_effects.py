@@ -13,6 +13,7 @@ from mosaik.admin.rebind import rebind_store
 from mosaik.cli import main
 from mosaik.machines import ApplyContext, Counter
 from tests.replica.snapshots.harness import force_new_cluster, running
+from tests.support.probes import peer_of, replica_of
 
 
 class Tokens(Machine, name="tokens"):
@@ -67,10 +68,10 @@ async def test_rebind_accepts_only_a_machine_of_the_same_kind(
 ) -> None:
     node = tmp_path / "node"
     async with running(tmp_path / "other", new()) as group:
-        assert group._running.opened is not None
-        identity = group._running.opened.identity
+        assert replica_of(group).opened is not None
+        identity = replica_of(group).opened.identity
     async with running(node, old(), keep=1) as group:
-        identity = replace(identity, peer=group._running.node.peer)
+        identity = replace(identity, peer=peer_of(group))
         await group.execute(Tokens.issue(1) if old is Tokens else Counter.Increment(1))
         if is_pruned:
             await group.snapshot()

@@ -23,6 +23,7 @@ from mosaik.services.operations.changes import leave
 from mosaik.testing import free_ports
 from mosaik.testing.processes.process import Process
 from tests.client.member import member
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 FILE = """
@@ -172,7 +173,7 @@ async def test_node_keeps_running_after_a_removal_has_made_it_leave() -> None:
     async with member(Counter()) as node:
         watching = asyncio.create_task(run._watch(node.group, report))
         await until(lambda: "online" in events)
-        await leave(node.group._running, end_cluster=True)
+        await leave(replica_of(node.group), end_cluster=True)
         await until(lambda: "left" in events or watching.done())
         assert watching.cancel()
         await run._leave(node.group, report)  # As with leave_on_shutdown.

@@ -19,10 +19,11 @@ from mosaik.machines.key_value import Item, KeyValueRejected, imports
 from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.store import Store
 from mosaik.testing import Cluster
-from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.machines.key_value_calls import apply, restored
 from tests.planting import Change, edits
 from tests.platforms import needs_linux
+from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 MIB = 1 << 20
@@ -112,7 +113,7 @@ class Members:
             self.groups[name] = group
             if fit is not None:
                 self.fits[name] = fit
-                self.tasks[name] = asyncio.create_task(quota._keep(group._running, 1), name=name)
+                self.tasks[name] = asyncio.create_task(quota._keep(replica_of(group), 1), name=name)
         for group in self.groups.values():
             await group.when().online()
 
@@ -152,7 +153,9 @@ async def members(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
 
 async def test_default_quota_fits_a_majority_of_the_voters(members: Members) -> None:
     await members.start(a=3000, b=1000, c=2000)
-    await until(lambda: all(each._running.state.fitting_quota for each in members.groups.values()))
+    await until(
+        lambda: all(replica_of(each).state.fitting_quota for each in members.groups.values())
+    )
     assert (await KV(members.groups["a"]).usage()).quota == 0, "an empty store gets no command"
     await members.put()
     assert await members.quota() == 2000

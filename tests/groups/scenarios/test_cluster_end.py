@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency, GroupKey
 from mosaik.machines import Counter
-from mosaik.services.status.build import build_report
 from tests.groups.counters import close_all, join, settle
-from tests.groups.fakes import FakeStore, World, fast
 from tests.replica.log.store_faults import Fault
+from tests.support.fakes import FakeStore, World, fast
+from tests.support.probes import port_of, report_of, view_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
@@ -50,7 +50,7 @@ async def test_two_clusters_with_commands_stay_separate(
     for group in groups:
         assert (await group.execute(Counter.Increment(1))).result == 2
     # The split is also reported if the peer's last status predates its first commit.
-    consensus = groups[0]._running.port.core
+    consensus = port_of(groups[0]).core
     assert consensus is not None
     (peer,) = consensus._core.peers.values()
     assert peer.status is not None
@@ -67,7 +67,7 @@ async def test_every_node_reports_a_split_until_one_cluster_is_gone(world: World
     groups = [join(node, stores[node], fast(bootstrap_expect=2)) for node in nodes]
 
     def reporting() -> int:
-        problems = [each for group in groups for each in build_report(group._running).problems]
+        problems = [each for group in groups for each in report_of(group).problems]
         return sum((each.code, each.severity) == ("split_cluster", "critical") for each in problems)
 
     for group in groups:
@@ -100,7 +100,7 @@ async def test_survivor_refuses_writes_after_volatile_majority_restarts(world: W
         await group.close()
     world.hub.heal()
     restarted = [join(node, FakeStore(durable=False), config) for node in nodes[1:]]
-    await until(lambda: survivor._running.view is not None and survivor._running.view.lost, 10)
+    await until(lambda: view_of(survivor) is not None and view_of(survivor).lost, 10)
     with pytest.raises(ClusterLost):
         survivor.execute(Counter.Increment(1))
     assert await survivor.query(Counter.Value(), Consistency.WEAK) == 1

@@ -15,7 +15,8 @@ from mosaik.groups import Group, Observer
 from mosaik.machines import Counter
 from mosaik.replica.bonds.bond import Bond, BondEvent
 from tests.groups.counters import CounterGroup, close_all, join, settle
-from tests.groups.fakes import FakeStore, World, fast
+from tests.support.fakes import FakeStore, World, fast
+from tests.support.probes import driver_of, peer_of, replica_of, requests_of, view_of
 from tests.waiting import turns, until
 
 #: Long timeouts ensure that the planned election is the only one.
@@ -85,15 +86,15 @@ def delay(
     monkeypatch: pytest.MonkeyPatch, receiver: CounterGroup, sender: CounterGroup
 ) -> list[Callable[[], None]]:
     """Hold back all messages from one node to another. Return a live list of delivery functions."""
-    receive, delayed = receiver._running._driver.on_message, list[Callable[[], None]]()
+    receive, delayed = driver_of(receiver).on_message, list[Callable[[], None]]()
 
     def received(bond: Bond, message: BondEvent) -> None:
-        if bond.remote == sender._running.node.peer:
+        if bond.remote == peer_of(sender):
             delayed.append(lambda: receive(bond, message))
         else:
             receive(bond, message)
 
-    monkeypatch.setattr(receiver._running._driver, "on_message", received)
+    monkeypatch.setattr(driver_of(receiver), "on_message", received)
     return delayed
 
 
@@ -104,7 +105,7 @@ async def test_command_that_a_closing_leader_never_read_is_applied_once(
     groups = await cluster(world)
     delay(monkeypatch, groups[0], groups[3])
     command = groups[3].execute(ONE)
-    await until(lambda: not groups[3]._running.requests._queue.count)
+    await until(lambda: not requests_of(groups[3])._queue.count)
     await groups[0].close()
     assert (await command).result == 1
     await close_all(groups)
@@ -121,7 +122,7 @@ async def test_command_succeeds_when_commit_of_new_leader_overtakes_reply(
     await groups[0].when().committed().reaches(index)
     await groups[0].transfer_leadership()
     await until(lambda: observer.term > term and observer.commit_index > index)
-    await until(lambda: observer._running.view and observer._running.view.applicable_index > index)
+    await until(lambda: view_of(observer) and view_of(observer).applicable_index > index)
     for deliver in late:
         deliver()
     assert (await command).result == 1
@@ -137,7 +138,7 @@ async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(
         delayed = [delay(patch, follower, groups[0]) for follower in groups[1:3]]
         closing = asyncio.gather(groups[0].close(), node.groups.close())
         await turns(50)
-        assert not groups[0]._running.has_ended, "no follower has taken over yet"
+        assert not replica_of(groups[0]).has_ended, "no follower has taken over yet"
     for deliver in (*delayed[0], *delayed[1]):
         deliver()
     await closing
@@ -151,7 +152,7 @@ async def test_call_during_node_shutdown_is_rejected_at_once(world: World) -> No
     await group.when().online()
     before = group.execute(ONE)
     closing = asyncio.ensure_future(node.groups.close())
-    await until(lambda: group._running.closing)
+    await until(lambda: replica_of(group).closing)
     with pytest.raises(GroupTerminated):
         group.execute(ONE)
     assert (await before).result == 1
@@ -171,7 +172,7 @@ async def test_dropping_last_handle_of_leader_transfers_leadership(
     world: World, threaded: bool
 ) -> None:
     groups = await cluster(world)
-    running, term, handles = groups[0]._running, groups[0].term, [groups.pop(0)]
+    running, term, handles = replica_of(groups[0]), groups[0].term, [groups.pop(0)]
     command = handles[0].execute(ONE)
     if threaded:
         thread = threading.Thread(target=drop, args=(handles,))

@@ -14,7 +14,7 @@ from mosaik.errors import MosaikError, OutcomeUnknown
 from mosaik.groups import Consistency, Group
 from mosaik.machines import Map
 from mosaik.testing.linearizability import History, MapModel, Operation, check_linearizable
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 from tests.testing.linearizability.vacuity import assert_not_vacuous

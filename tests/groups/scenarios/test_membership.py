@@ -10,7 +10,7 @@ import pytest
 from mosaik.errors import ConfigError, GroupTerminated
 from mosaik.machines import Counter
 from tests.groups.counters import CounterGroup, close_all, formed, join, voters
-from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeStore, World, fast
 from tests.waiting import until
 
 #: A timeout, in seconds, that no test reaches.

@@ -11,10 +11,10 @@ from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline,
 from mosaik.groups import Group
 from mosaik.machines import Counter
 from mosaik.replica.bonds.connection import _Timing
-from tests.groups.fakes import KEY, fast
-from tests.internals import bonds_of
 from tests.replica.snapshots.harness import ONE, VALUE
+from tests.support.fakes import KEY, fast
 from tests.support.members import Members
+from tests.support.probes import bonds_of, replica_of, view_of
 from tests.waiting import until
 
 
@@ -33,7 +33,7 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
     assert (round(settings.heartbeat_jitter, 6), settings.max_voters) == (0.06, 3)
     await until(lambda: all(member.group.settings == settings for member in members))
     for member in members:
-        running: Any = member.group._running
+        running: Any = replica_of(member.group)
         assert running.port.core._core.parameters.election_timeout == 3
         assert (running.requests._in_flight.timeout, running.requests._reads.timeout) == (7, 8)
         assert timings(member.group) == [_Timing.of(settings)] * 2
@@ -47,7 +47,7 @@ async def test_change_survives_pruning_and_restart_and_reaches_new_member(member
     await first.group.reconfigure(heartbeat_interval=0.5, election_timeout=5, max_voters=1)
     index = [await first.group.execute(ONE) for _ in range(10)][-1]
     await first.group.snapshot()
-    await until(lambda: (view := first.group._running.view) and view.pruned_index >= index)
+    await until(lambda: (view := view_of(first.group)) and view.pruned_index >= index)
     await first.stop()
     await first.start()
     assert await first.group.query(VALUE) == 10
@@ -69,7 +69,7 @@ async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
     second = (await members.add()).join()
     await second.when().online()
     await second.reconfigure(max_voters=2)
-    await until(lambda: second._running.state.voter.value)
+    await until(lambda: replica_of(second).state.voter.value)
     with pytest.raises(ConfigError, match=r"below the number of voters \(2\).*remove"):
         await second.reconfigure(max_voters=1)
 

@@ -7,13 +7,14 @@ import pytest
 from mosaik.errors import GroupError
 from mosaik.machines import Counter
 from tests.groups.counters import CounterGroup, close_all, formed, join, voters
-from tests.groups.fakes import World, fast
+from tests.support.fakes import World, fast
+from tests.support.probes import view_of
 from tests.waiting import until
 
 
 def members(group: CounterGroup) -> list[bytes]:
     """Return the members in this node's configuration."""
-    view = group._running.view
+    view = view_of(group)
     assert view is not None
     return [member.replica.peer for member in view.configuration.members]
 

@@ -33,6 +33,7 @@ from mosaik.transport import MemoryHub
 from mosaik.transport.contract import CloseReason
 from tests.client.member import ALONE, KEY
 from tests.planting import Change, edits, returns, skips
+from tests.support.probes import port_of, requests_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow_variants
@@ -261,8 +262,8 @@ async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, endi
         assert ending == "cancel" or isinstance(outcomes[-1], QueryOffline)
         await asyncio.sleep(30 * SLOW)
         assert len(ran) <= 8
-        assert not group.groups[0]._running.requests._reads._waiting
-        assert not group.groups[0]._running.requests._reads._scheduler.is_contended
+        assert not requests_of(group.groups[0])._reads._waiting
+        assert not requests_of(group.groups[0])._reads._scheduler.is_contended
         if kind == "client" and ending != "close":
             assert not reader._dispatcher()._sent
             assert not reader._dispatcher().is_waiting()
@@ -272,13 +273,13 @@ async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, endi
 async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored() -> None:
     async with trio() as group:
         follower = group.groups[1]
-        reads = follower._running.requests._reads
+        reads = requests_of(follower)._reads
         reports = [follower.query(Meter.report(""), Consistency.WEAK) for _ in range(3)]
         await until(lambda: len(reads._deferred) == 2)
         reads.is_suspended = True
         await asyncio.sleep(10 * SLOW)
         assert len(ran) == 1
-        follower._running.requests.on_state_replaced()
+        requests_of(follower).on_state_replaced()
         assert await asyncio.gather(*reports) == [0, 0, 0]
 
 
@@ -372,7 +373,7 @@ async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
         assert totals == sorted({*totals})
         assert await other.query(Meter.value()) - writes in (count, count + 1)
         assert group.groups[0].log_position.index - writes < 4 * count
-        assert not any(it._running.port.activity.counters.proposals_rejected for it in group.groups)
+        assert not any(port_of(it).activity.counters.proposals_rejected for it in group.groups)
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import asyncio
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from tests.groups.counters import join, voters
-from tests.groups.fakes import FakeStore, World, fast
+from tests.support.fakes import FakeStore, World, fast
 from tests.waiting import until
 
 

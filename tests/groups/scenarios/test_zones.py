@@ -9,7 +9,8 @@ from mosaik.cli.output import format_members
 from mosaik.config import Config
 from mosaik.errors import ConfigError
 from tests.groups.counters import close_all, join
-from tests.groups.fakes import World, fast
+from tests.support.fakes import World, fast
+from tests.support.probes import port_of
 from tests.waiting import until
 
 
@@ -31,7 +32,7 @@ async def test_status_shows_zones_and_warns_if_one_of_several_holds_the_quorum(
         node.zone = zone
     groups = [join(node, config=fast(bootstrap_expect=3)) for node in nodes]
     await groups[0].when().online()
-    core = groups[0]._running.port.core
+    core = port_of(groups[0]).core
     assert core is not None
     await until(lambda: len(core.known_zones()) == 3)
     while not (report := await groups[0].inspect()).has_quorum:

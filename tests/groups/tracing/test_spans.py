@@ -21,9 +21,9 @@ from mosaik.machines.machine.replication.leader.tracing import MAX_DEPTH
 from mosaik.replica.calls import tracing
 from mosaik.replica.calls.tracing import TraceTable, offers_codec
 from mosaik.testing import Cluster, ClusterNode
-from tests.groups.fakes import World
 from tests.groups.tracing.shop import EXPORTER, Row, Shop, finished, new_provider, paths, span
 from tests.groups.upgrades.support import Node, Nodes
+from tests.support.fakes import World
 from tests.waiting import leave_time, until
 
 IDS = bytes(range(1, 25)) + b"\1"

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.groups.fakes import World
 from tests.groups.upgrades.support import Nodes
+from tests.support.fakes import World
 
 
 @pytest.fixture

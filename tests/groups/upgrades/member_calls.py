@@ -6,6 +6,7 @@ from typing import Any
 
 from mosaik.schema.spec import revision_of
 from tests.groups.upgrades.support import Node, Nodes
+from tests.support.probes import applier_of, replica_of
 from tests.waiting import until
 
 
@@ -18,12 +19,12 @@ async def read(node: Node, expression: str) -> Any:
 
 
 def revision(node: Node) -> int | None:
-    return revision_of(node.group._running.host.applier.machine_spec)
+    return revision_of(applier_of(node.group).machine_spec)
 
 
 async def lead(node: Node, nodes: Nodes) -> None:
     """Make a node the leader, once all that run are connected."""
-    running = [each for each in nodes if not each.group._running.has_ended]
+    running = [each for each in nodes if not replica_of(each.group).has_ended]
     await until(lambda: all(len(list(it.group.bonds())) == len(running) - 1 for it in running))
     await run(node, "pass")
     if (leader := await node.group.when().leader_elected()) != node.peer:

@@ -18,7 +18,7 @@ from mosaik.replica.apply.versions import protocol
 from mosaik.replica.bonds import handshake
 from mosaik.replica.bonds.versions import VersionRange
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.groups.fakes import KEY, FakeNode, World, fast
+from tests.support.fakes import KEY, FakeNode, World, fast
 
 AnyGroup = Group[Any, Any, Any]
 AnyMachine = StateMachine[Any, Any, Any]

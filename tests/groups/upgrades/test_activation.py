@@ -16,6 +16,7 @@ from mosaik.machines import ApplyContext
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
 from tests.groups.upgrades.support import V1, V2, Add, AddV2, Clear, Nodes, Total
+from tests.support.probes import driver_of, replica_of, snapshots_of
 from tests.waiting import until
 
 
@@ -151,7 +152,7 @@ async def test_durable_machine_that_lost_its_migration_restores_the_snapshot(nod
     machine = Durable()
     await (await node.restart(machine)).execute(AddV2(3))
     await node.group.upgrade()
-    node.group._running.snapshots.inventory.prune_target = lambda _: 0  # type: ignore[method-assign, union-attr]
+    snapshots_of(node.group).inventory.prune_target = lambda _: 0  # type: ignore[method-assign, union-attr]
     await node.group.snapshot()
     machine.total, machine.stored_version = 3, 1
     assert await (await node.restart(machine)).query(Total()) == 300
@@ -186,7 +187,7 @@ async def test_old_code_does_not_restore_a_newer_snapshot_from_the_leader(nodes:
     if leader is late:
         await late.group.transfer_leadership()
     # The node stores nothing from here on, so it is rolled back without the activation.
-    late.group._running._driver.detach()
+    driver_of(late.group).detach()
     await others[0].group.upgrade()
     await late.group.close()
     for node in others:
@@ -236,7 +237,7 @@ async def test_online_raises_on_nodes_that_replay_a_failing_command(nodes: Nodes
     assert isinstance(error, ApplyError)
     assert "To refuse a command, raise mosaik.Rejected" in str(error)
     for node, start in zip((first, second), starts, strict=True):
-        assert not node.group._running.state.online.value
+        assert not replica_of(node.group).state.online.value
         start.cancel()
     await asyncio.wait(starts)
 

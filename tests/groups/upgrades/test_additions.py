@@ -28,6 +28,7 @@ from tests.groups.upgrades.releases import (
 )
 from tests.groups.upgrades.support import Node, Nodes
 from tests.planting import Change, edits, skips
+from tests.support.probes import applier_of, machine_host_of, port_of
 from tests.waiting import until
 
 
@@ -209,7 +210,7 @@ async def test_group_whose_leader_restarts_during_the_bootstrap_starts_with_a_sc
     node = await nodes.add()
     with pytest.MonkeyPatch.context() as patch:
         skips(bootstrap.decide).plant(patch)
-        port = node.start(OLD())._running.port
+        port = port_of(node.start(OLD()))
         await until(lambda: port.view is not None and port.view.is_leader)
         await node.group.close()
     await node.start(release(version(2))(), auto_upgrade=False).when().online()
@@ -224,9 +225,9 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
         skips(bootstrap.decide).plant(patch)
         group = newer.start(release(version(2))(), bootstrap_expect=2)
         older.start(NOTED(), bootstrap_expect=2)
-        await until(lambda: any(it.declaration for it in group._running.port.bonds))
-        spec = machine_spec_codec.decode(group._running.host.activation.initial_spec())
-    assert spec == older.group._running.host.applier.code.declaration
+        await until(lambda: any(it.declaration for it in port_of(group).bonds))
+        spec = machine_spec_codec.decode(machine_host_of(group).activation.initial_spec())
+    assert spec == applier_of(older.group).code.declaration
 
 
 @pytest.mark.slow
@@ -286,7 +287,7 @@ async def test_addition_that_is_too_large_for_the_log_leaves_the_group_running(
 ) -> None:
     (node,) = await nodes.form(OLD(), auto_upgrade=False)
     await node.restart(NOTED())
-    limit = len(machine_spec_codec.encode(node.group._running.host.applier.machine_spec)) - 60
+    limit = len(machine_spec_codec.encode(applier_of(node.group).machine_spec)) - 60
     codec: PlainCodec[MachineSpec] = PlainCodec(MachineSpec, limit=limit)
     for module in (machine_spec, activation):
         monkeypatch.setattr(module, "machine_spec_codec", codec)

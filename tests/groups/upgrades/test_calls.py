@@ -20,6 +20,7 @@ from tests.groups.upgrades.rollout import NEW, OLD, UNTIL_TIMER, assert_refused,
 from tests.groups.upgrades.shop import EDITS, SOURCE
 from tests.schema.calls.support import release
 from tests.simulation.world.node import SimNode
+from tests.support.probes import counters_of
 
 URGENT = release(SOURCE, *EDITS, ("urgent: bool = False", "urgent: bool = True"))
 RETYPED = release(SOURCE, *EDITS, ("bool = False", "str = 'yes'"))
@@ -47,7 +48,7 @@ def test_only_the_calls_that_need_an_addition_wait_for_every_member(is_leader_ne
                 assert_refused(outcome, name)
             assert_refused(group.execute(caller, early["urgent"], key="kept")[0], "urgent")
         assert group.execute(old, OLD.put("c")) == ["c"]
-        counters = group.cluster.group(group.cluster.leader)._running.activity.counters
+        counters = counters_of(group.cluster.group(group.cluster.leader))
         assert counters.commands_failed == 0
 
         group.deploy(NEW, old)

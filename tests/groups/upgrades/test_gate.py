@@ -10,6 +10,7 @@ from mosaik import Consistency
 from mosaik.errors import Offline, VersionNotInForce
 from mosaik.replica.apply.versions.activation import VersionGate
 from tests.groups.upgrades.support import V1, V2, AddV2, Cents, Clear, Node, Nodes, Total
+from tests.support.probes import applier_of, machine_host_of, requests_of
 from tests.waiting import until
 
 
@@ -44,7 +45,7 @@ async def test_refusal_does_not_affect_the_commands_around_it(nodes: Nodes) -> N
     with pytest.raises(VersionNotInForce):
         await refused
     assert [(await before).result, (await after).result] == [1, 3]
-    assert group._running.requests.commands_pending == 0
+    assert requests_of(group).commands_pending == 0
 
 
 async def upgradable(nodes: Nodes) -> list[Node]:
@@ -60,7 +61,7 @@ async def upgradable(nodes: Nodes) -> list[Node]:
 async def test_lagging_follower_holds_a_new_command_and_keeps_the_order(nodes: Nodes) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(follower.group._running.host.applier, "advance", do_nothing)
+        patch.setattr(applier_of(follower.group), "advance", do_nothing)
         await leader.group.upgrade()
         new, old = follower.group.execute(AddV2(1, times=2)), follower.group.execute(AddV2(1))
         await leader.group.query(Total())
@@ -74,7 +75,7 @@ async def test_leader_that_has_not_applied_the_activation_accepts_new_commands(
 ) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leader.group._running.host.applier, "advance", do_nothing)
+        patch.setattr(applier_of(leader.group), "advance", do_nothing)
         await follower.group.upgrade()
         assert (await follower.group.execute(AddV2(1, times=2))).result == 200
         assert leader.group.machine_version == 1
@@ -85,7 +86,7 @@ async def test_leader_refuses_a_new_command_that_a_member_failed_to_check(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, follower, _ = await upgradable(nodes)
-    monkeypatch.setattr(follower.group._running.host.gate, "refusal", do_nothing)
+    monkeypatch.setattr(machine_host_of(follower.group).gate, "refusal", do_nothing)
     with pytest.raises(Offline, match="needs version 2"):
         await follower.group.execute(Clear())
 
@@ -109,7 +110,7 @@ async def test_new_command_in_the_log_is_skipped_also_by_a_replay_after_the_upgr
 async def test_new_command_without_a_leader_is_offline(nodes: Nodes) -> None:
     node = await nodes.add()
     group = node.start(V2(), bootstrap_expect=2)
-    group._running.requests._reads.timeout = 0.05
+    requests_of(group)._reads.timeout = 0.05
     with pytest.raises(Offline):
         await group.execute(Clear(), timeout=0.2)
-    assert group._running.requests.commands_pending == 0
+    assert requests_of(group).commands_pending == 0

@@ -31,6 +31,7 @@ from tests.groups.upgrades.releases import (
 )
 from tests.groups.upgrades.support import Node, Nodes, record_without_sweeping
 from tests.planting import Change, edits, returns
+from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
 
 ROWS = 600
@@ -191,7 +192,7 @@ async def filled_node(nodes: Nodes, *changes: Edit) -> Node:
 
 
 def shows_only_operators(node: Node, key: str) -> bool:
-    reports = (build_report(node.group._running, is_public=each) for each in (False, True))
+    reports = (build_report(replica_of(node.group), is_public=each) for each in (False, True))
     return [repr(key).encode() in msgspec.json.encode(each) for each in reports] == [True, False]
 
 
@@ -225,7 +226,7 @@ async def test_commands_go_on_while_the_leader_checks_the_rows(
         patch.setattr(Readiness, "_run_slice", Readiness._schedule)  # The check does not advance.
         await node.restart(release(FAX, field("tax: int = 7"))(), auto_upgrade=False)
         upgrade = asyncio.create_task(node.group.upgrade())
-        await until(lambda: node.group._running.host.activation.obstacle is not None)
+        await until(lambda: machine_host_of(node.group).activation.obstacle is not None)
         await group.run(node, "self.orders['8'] = Order(-8)")
         report = await node.group.inspect()
         assert report.pending_reason == "the leader is checking the rows"

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from mosaik import Machine, command
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
 from tests.groups.upgrades.support import Nodes
+from tests.support.probes import machine_host_of
 
 
 class Old(Machine, name="tally"):
@@ -29,7 +30,7 @@ async def test_migration_is_discarded_if_a_member_is_rolled_back_meanwhile(nodes
     group, last = nodes[0].group, nodes[2]
     if (leader := (await nodes.by_role())[0]) is not nodes[0]:
         await leader.group.transfer_leadership(nodes[0].peer)
-    work = group._running.host.leader
+    work = machine_host_of(group).leader
     assert isinstance(work, MachineLeader)
     evaluator, held = work.evaluator, asyncio.Queue[Callable[[], None]]()
     spawn, evaluator._spawn = evaluator._spawn, held.put_nowait

@@ -30,6 +30,7 @@ from tests.groups.upgrades.member_calls import lead, problems, read, revision, r
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
 from tests.groups.upgrades.support import Node, Nodes
 from tests.planting import Change, edits, returns, skips
+from tests.support.probes import machine_host_of, mesh_of, replica_of, view_of
 from tests.waiting import until
 
 ADD = (
@@ -47,7 +48,7 @@ STORE_NONE = "self.orders['a'] = Order(1, None)"
 
 
 def term(node: Node) -> int:
-    view = node.group._running.view
+    view = view_of(node.group)
     assert view is not None
     return view.term
 
@@ -56,7 +57,7 @@ async def elect(node: Node, nodes: Nodes) -> None:
     """Make a node the leader as an election would, without a pin."""
     await asyncio.sleep(0.5)  # virtual time, in which it connects and catches up
     leader = (await nodes.by_role())[0]
-    await leadership._request_transfer(leader.group._running, node.peer)
+    await leadership._request_transfer(replica_of(leader.group), node.peer)
 
 
 async def only_new_code_runs(nodes: Nodes, **settings: Any) -> tuple[Node, Node, Node]:
@@ -121,7 +122,7 @@ async def test_wait_that_outlasts_the_calls_is_critical_and_an_early_call_is_not
     assert not await problems(leader)
     with pytest.raises((Offline, OutcomeUnknown), match=r"timed out.*stores Shop\.daily"):
         await follower.group.execute(NEW.add(), timeout=0.2)
-    await asyncio.sleep(5 * leader.group._running.settings.forward_timeout)
+    await asyncio.sleep(5 * replica_of(leader.group).settings.forward_timeout)
     assert await problems(leader) == await problems(follower) == {"calls_refused": "critical"}
     await last.start(OLD()).when().online()
     await until(lambda: last.group.is_leader)
@@ -161,21 +162,23 @@ async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(nod
     await run(old, "self.limit = 20")
     await asyncio.sleep(5)
     assert (new.group.is_leader, term(new)) == (True, before)
-    assert leadership._target(new.group._running) is not new.group._running.bonds.get(old.peer)
+    assert leadership._target(replica_of(new.group)) is not replica_of(new.group).bonds.get(
+        old.peer
+    )
     outcome: object = (await asyncio.gather(new.group.execute(NEW.add()), return_exceptions=True))[
         0
     ]
     assert getattr(outcome, "result", outcome) == 21
     await asyncio.sleep(5)
     assert (old.group.is_leader, term(old)) == (True, before + 1)
-    assert leadership._target(old.group._running) is None  # Spreading does not undo it.
+    assert leadership._target(replica_of(old.group)) is None  # Spreading does not undo it.
 
 
 async def test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_its_own(
     nodes: Nodes,
 ) -> None:
     old, new = await only_the_leader_has_old_code(nodes)
-    fitness = old.group._running.host.fitness
+    fitness = machine_host_of(old.group).fitness
     assert fitness.is_replaceable()
     await elect(new, nodes)
     await new.group.execute(NEW.add())
@@ -214,7 +217,7 @@ async def heir_of_stopped_leader(nodes: Nodes, code: Any) -> tuple[Node, Node]:
     await nodes.form(WIDE(), WIDE(), WIDE())
     leader, *followers = await nodes.by_role()
     await run(leader, STORE_NONE)
-    view = leader.group._running.view
+    view = view_of(leader.group)
     assert view is not None
     order = [each.peer for each in view.configuration.voters]
     first = min(followers, key=lambda node: order.index(node.peer))
@@ -247,7 +250,7 @@ async def test_member_that_has_not_announced_its_fit_is_not_given_the_lead(
     with pytest.raises(VersionNotInForce):
         await leader.group.execute(NEW.add())
     before, poll = term(leader), Fitness.poll
-    running = [each.group._running.host.fitness for each in (leader, follower)]
+    running = [machine_host_of(each.group).fitness for each in (leader, follower)]
 
     def poll_only_the_running(fitness: Fitness) -> None:
         if fitness in running:
@@ -286,7 +289,7 @@ async def test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_tur
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, new = await only_the_leader_has_old_code(nodes)
-    purger, before = purger_of(old.group._running), term(old)
+    purger, before = purger_of(replica_of(old.group)), term(old)
     rewrite_store, terms = purger._rewrite_store, list[int]()
 
     async def rewrite_slowly() -> Any:
@@ -325,7 +328,7 @@ async def test_better_code_gets_the_leadership_only_when_it_can_serve(
     nodes: Nodes, change: dict[str, Any]
 ) -> None:
     first, old = await new_code_leads(nodes)
-    statuses = old.group._running.mesh.statuses
+    statuses = mesh_of(old.group).statuses
     describe = statuses.describe
     assert describe is not None
     statuses.describe = lambda: replace(describe(), **change)
@@ -351,7 +354,7 @@ async def test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the
     await asyncio.sleep(2)
     assert await problems(narrow) == {"code_cannot_read": "critical"}
 
-    assert leadership._ranks(wide.group._running)[narrow.peer][0]  # Spreading avoids it.
+    assert leadership._ranks(replica_of(wide.group))[narrow.peer][0]  # Spreading avoids it.
     await wide.group.close()
     await until(lambda: adding.group.is_leader)
     await adding.group.transfer_leadership(narrow.peer)
@@ -377,7 +380,7 @@ async def test_member_that_cannot_read_leads_if_it_alone_has_the_log(nodes: Node
     await lead(wide, nodes)
     await behind.group.close()
     await run(wide, STORE_NONE)
-    wide.group._running.request_stop()
+    replica_of(wide.group).request_stop()
     await wide.group.close()
     await behind.start(WIDE()).when().online()
     await until(lambda: behind.group.is_leader)
@@ -401,7 +404,7 @@ async def test_rows_that_a_migration_will_convert_do_not_hold_up_its_rollout(nod
     await run(node, STORE_NONE)
     converts = migration("self.orders['a'] = Order(1)")
     await node.restart(release(ADD, field("city: str = ''"), version(2), converts)())
-    await until(lambda: node.group._running.host.fitness.own is Fit.UNREADABLE)
+    await until(lambda: machine_host_of(node.group).fitness.own is Fit.UNREADABLE)
     assert not await problems(node)
 
 
@@ -409,7 +412,7 @@ async def test_member_checks_its_rows_for_code_that_it_does_not_have(nodes: Node
     (node,) = await nodes.form(WIDE())
     declaration = kind_of(NARROW()).code.declaration
     assert declaration is not None
-    running, encoded = node.group._running, machine_spec_codec.encode(declaration)
+    running, encoded = replica_of(node.group), machine_spec_codec.encode(declaration)
     await run(node, "self.orders['b'] = Order(1, 'Oslo')")
     assert not await find_misfit(running, encoded)
     await run(node, STORE_NONE)
@@ -423,7 +426,7 @@ async def test_member_checks_its_timers_for_code_that_it_does_not_have(nodes: No
     (node,) = await nodes.form(wide())
     declaration = kind_of(narrow()).code.declaration
     assert declaration is not None
-    running, encoded = node.group._running, machine_spec_codec.encode(declaration)
+    running, encoded = replica_of(node.group), machine_spec_codec.encode(declaration)
     await run(node, "self.schedule(Shop.add(1), after=600, key='a')")
     assert not await find_misfit(running, encoded)
     await run(node, "self.schedule(Shop.add(None), after=600, key='b')")

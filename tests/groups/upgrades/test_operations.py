@@ -19,6 +19,14 @@ from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import V1, Node, Nodes
 from tests.replica.snapshots.harness import force_new_cluster, running
+from tests.support.probes import (
+    applier_of,
+    driver_of,
+    machine_host_of,
+    peer_of,
+    replica_of,
+    view_of,
+)
 from tests.waiting import until
 
 FIRST = release(method("refund"))
@@ -54,10 +62,10 @@ async def state_of(node: Path, code: Any) -> str:
 
 async def rebind(node: Path, code: Any, previous: Any = EDITED) -> None:
     async with running(node.with_name("other"), code()) as group:
-        assert group._running.opened is not None
-        identity = group._running.opened.identity
+        assert replica_of(group).opened is not None
+        identity = replica_of(group).opened.identity
     async with running(node, previous()) as group:
-        identity = replace(identity, peer=group._running.node.peer)
+        identity = replace(identity, peer=peer_of(group))
     rebind_store("sqlite", node, identity, code())
 
 
@@ -110,7 +118,7 @@ async def test_rebind_keeps_the_defaults_of_arguments(tmp_path: Path, has_grown:
             await group.execute(code.run("pass"))
     await rebind(node, renamed, grown)
     async with running(node, renamed()) as group:
-        applier = group._running.host.applier
+        applier = applier_of(group)
         await until(lambda: applier.code.describes(applier.machine_spec))
         spec = applier.machine_spec
     assert [*call_defaults_of(spec).values()] == ([b"\x01"] if has_grown else [])
@@ -125,7 +133,7 @@ async def test_machine_continues_an_unused_log_of_a_state_machine(tmp_path: Path
 async def state_of_unused(node: Path) -> str:
     async with running(node, EDITED()) as group:
         await group.execute(EDITED.run("self.orders['a'] = Order(1)"))
-        assert group._running.host.applier.machine_spec.is_of_machine
+        assert applier_of(group).machine_spec.is_of_machine
         state: str = await group.query(EDITED.read("self.limit, self.sold"))
         return state
 
@@ -148,7 +156,7 @@ def returns_true(_: object) -> bool:
 
 
 async def quiescent(*members: Node) -> None:
-    await until(lambda: all(it.group._running._driver._quiescence.is_quiescent for it in members))
+    await until(lambda: all(driver_of(it.group)._quiescence.is_quiescent for it in members))
 
 
 @pytest.mark.slow
@@ -159,15 +167,13 @@ async def test_member_without_a_vote_blocks_the_spec_and_is_named(
     (voter,) = await nodes.form(OLD(), **({} if role else {"max_voters": 1}))
     other = await nodes.add()
     await other.start(OLD(), **role).when().online()
-    await until(
-        lambda: (view := voter.group._running.view) and len(view.configuration.members) == 2
-    )
+    await until(lambda: (view := view_of(voter.group)) and len(view.configuration.members) == 2)
     await voter.restart(NOTED())
     await lead(voter, nodes)
     with pytest.raises(VersionNotInForce, match=rf"{other.peer.short} lacks field Order\.note"):
         await voter.group.upgrade()
     waiting = voter.group.execute(NOTED.run(STORE_NOTE))
-    await until(lambda: voter.group._running.host.deferrals.reason)
+    await until(lambda: machine_host_of(voter.group).deferrals.reason)
     assert not waiting.done()
     await other.restart(NOTED(), **role)
     await waiting

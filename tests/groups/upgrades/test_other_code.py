@@ -28,10 +28,11 @@ from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.spec import structure_of
 from mosaik.services.server.connection import ClientConnection
 from mosaik.state_machine.values.stream import pack
-from tests.groups.fakes import KEY
 from tests.groups.upgrades.releases import attribute, field, release
 from tests.planting import Change, Patches, edits, returns
+from tests.support.fakes import KEY
 from tests.support.members import Member, Members
+from tests.support.probes import applier_of
 
 COMMANDS = """\
     @command
@@ -74,7 +75,7 @@ def order(shop: Any, *currency: str) -> Any:
 async def deploy(shop: Any, *members: Member) -> None:
     for member in members:
         await member.stop()
-        member.machine = shop
+        member.settings["machine"] = shop
         await member.start()
     await asyncio.sleep(0.5)  # virtual time, in which the last connects and catches up
 
@@ -183,7 +184,7 @@ async def test_comparison_warns_of_correcting_a_default_that_is_not_in_force(
     await deploy(EUR, canary)
     await canary.group.execute(order(EUR))
     await deploy(USD, canary)
-    applier = canary.group._running.host.applier
+    applier = applier_of(canary.group)
     texts = [each.text for each in applier.code.compare(applier.machine_spec)]
     assert any("'EUR' -> 'USD' (if a command has relied on" in each for each in texts)
 
@@ -270,7 +271,7 @@ INVALID = {
 @pytest.mark.parametrize("name", INVALID)
 async def test_invalid_default_from_a_client_is_not_recorded(members: Members, name: str) -> None:
     (leader,) = await members.form(1, machine=OLD)
-    applier = leader.group._running.host.applier
+    applier = applier_of(leader.group)
     spec = applier.machine_spec
     relied = relied_codec.encode(ReliedDefaults(structure_of(spec), INVALID[name]))
     async with client_of(members, leader, OLD) as client:

@@ -8,18 +8,19 @@ from mosaik.errors import VersionNotInForce
 from mosaik.services.status import GroupReport
 from tests.groups.upgrades.releases import Edit, attribute, field, release
 from tests.groups.upgrades.support import Node, Nodes
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
 async def report_once_connected(node: Node, count: int) -> GroupReport:
-    running = node.group._running
+    running = replica_of(node.group)
     await node.group.when().online()
     await until(lambda: running.view is not None and _count_known(node) == count)
     return await node.group.inspect()
 
 
 def _count_known(node: Node) -> int:
-    running = node.group._running
+    running = replica_of(node.group)
     assert running.view is not None
     return sum(each is not None for each in running.host.activation.members(running.view).values())
 
@@ -98,7 +99,7 @@ async def test_every_member_names_the_row_that_does_not_fit(
         lambda: (
             not any(
                 bond.peer_failure
-                for bond in follower.group._running.bonds
+                for bond in replica_of(follower.group).bonds
                 if bond.remote == leader.peer
             )
         )

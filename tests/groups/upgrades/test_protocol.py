@@ -15,6 +15,7 @@ from mosaik.replica.apply.versions.protocol import GroupProtocol
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, speaking
 from tests.planting import Change, edits
+from tests.support.probes import applier_of, machine_host_of
 from tests.waiting import until
 
 PREVIOUS: Final = SUPPORTED.highest
@@ -32,7 +33,7 @@ def previous_release() -> AbstractContextManager[None]:
 
 
 def is_allowed(node: Node) -> bool:
-    return node.group._running.host.activation.protocol.allows(NEXT)
+    return machine_host_of(node.group).activation.protocol.allows(NEXT)
 
 
 async def recorded(node: Node) -> int:
@@ -40,7 +41,7 @@ async def recorded(node: Node) -> int:
     for _ in range(2):
         await node.group.upgrade()
         await node.group.execute(Add(0))
-    return node.group._running.host.applier.protocol
+    return applier_of(node.group).protocol
 
 
 async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: Nodes) -> None:
@@ -57,10 +58,10 @@ async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: No
 async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nodes) -> None:
     with previous_release():
         (node,) = await nodes.form(V1())
-    before = node.group._running.host.applier.machine_spec
+    before = applier_of(node.group).machine_spec
     await node.restart(V2(), auto_upgrade=False)
     await until(lambda: is_allowed(node))
-    assert node.group._running.host.applier.machine_spec == replace(before, protocol=NEXT)
+    assert applier_of(node.group).machine_spec == replace(before, protocol=NEXT)
     await node.group.upgrade()
     assert is_allowed(node)
 

@@ -20,6 +20,7 @@ from mosaik.web import http_error
 from tests.groups.upgrades.rollout import UNTIL_TIMER, assert_refused, rollout
 from tests.planting import Change, edits, returns, skips
 from tests.schema.calls.support import release
+from tests.support.probes import machine_host_of
 
 SOURCE = """
 from mosaik import Retired, TaskRun, task
@@ -377,7 +378,7 @@ def test_status_names_the_timer_that_holds_up_a_removal() -> None:
         group.execute(group.nodes[0], OLD.hold("timer", pager="1"))
         group.deploy(MARKED, *group.nodes)
         leader: Any = cluster.group(cluster.leader)
-        assert "the timer 'timer' holds" in leader._running.host.activation.failure.summary
+        assert "the timer 'timer' holds" in machine_host_of(leader).activation.failure.summary
         assert group.execute(cluster.leader, MARKED.put("a", pager="1")) == ["a"]
         cluster.run_for(UNTIL_TIMER)
         cluster.run(cluster.leader, leader.upgrade())

@@ -13,8 +13,8 @@ from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import make_plan
 from mosaik.cli import main
 from mosaik.errors import VersionNotInForce
-from tests.groups.fakes import KEY, fast
 from tests.groups.upgrades.support import V1, V2, AddV2, AnyGroup, Cents, Clear
+from tests.support.fakes import KEY, fast
 
 
 @asynccontextmanager

@@ -13,11 +13,12 @@ from mosaik.errors import QueryOffline, VersionNotInForce
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.replica.apply.versions.deferral import Deferrals
 from mosaik.replica.requests.reads import ReadQueue
-from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.member_calls import lead, problems, read, run
 from tests.groups.upgrades.releases import attribute, release
 from tests.groups.upgrades.support import Node, Nodes
 from tests.planting import Change, edits, returns
+from tests.support.fakes import KEY, World
+from tests.support.probes import machine_host_of, requests_of
 from tests.waiting import until
 
 COUNT = "    @query\n    def count(self) -> int: return len(self.orders)\n"
@@ -95,7 +96,7 @@ async def test_query_that_waits_in_vain_names_the_index_and_is_critical(
                 await call
     await asyncio.sleep(3)
     assert await problems(leader) == await problems(follower) == {"calls_refused": "critical"}
-    assert follower.group._running.requests._reads._waiting == 0
+    assert requests_of(follower.group)._reads._waiting == 0
 
 
 @pytest.mark.slow
@@ -161,7 +162,7 @@ async def test_existing_calls_wait_while_a_sole_member_builds_the_index(nodes: N
     for start in range(0, ROWS, 100):
         await run(node, f"for n in range({start}, {start + 100}): self.orders[str(n)] = Order(n)")
     group = await node.restart(NEW())
-    await until(lambda: bool(group._running.host.leader.sweeps()))
+    await until(lambda: bool(machine_host_of(group).leader.sweeps()))
     with pytest.raises(VersionNotInForce, match="is being built"):
         await group.query(NEW.early(), Consistency.WEAK)
     query = group.query(NEW.count(), Consistency.WEAK)

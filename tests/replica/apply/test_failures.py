@@ -27,10 +27,11 @@ from mosaik.coordination import watch
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.testing import Cluster, assert_replicas_agree
 from tests.groups.counters import close_all
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.replica.snapshots import harness
 from tests.replica.snapshots.harness import AnyGroup, running
 from tests.replica.troubles import problems_of
+from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.probes import counters_of, machine_host_of
 from tests.waiting import turns, until
 
 
@@ -126,7 +127,7 @@ async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with
         failed = [isinstance(each, CommandFailed) or each for each in error.value.results]
         assert failed == [60, True, 30, True, True, 20]
         assert await group.query(Ledger.all()) == [1, 2, 3]
-        assert group._running.activity.counters.commands_failed == 3
+        assert counters_of(group).commands_failed == 3
     async with running(tmp_path, Fixed()) as group:
         assert await group.query(Ledger.all()) == [1, 2, 3]
         events = aiter(watch(group, "item", since=0))
@@ -153,7 +154,7 @@ async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed
 async def test_failed_timer_can_be_removed(tmp_path: Path, *, is_replaced: bool) -> None:
     async with running(tmp_path, Ledger()) as group:
         await group.execute(Ledger.later(0, "a"))
-        await until(lambda: list(group._running.host.kind.failed_timers()))
+        await until(lambda: list(machine_host_of(group).kind.failed_timers()))
         await (group.execute(Ledger.later(3, "a")) if is_replaced else group.timers.cancel("a"))
         assert await problems_of(group) == {}
 

@@ -11,6 +11,7 @@ from mosaik.replica.sessions.keys import pages
 from tests.client.processes import with_clients
 from tests.groups.simulated_calls import start
 from tests.planting import skips
+from tests.support.probes import applier_of
 
 
 class Tally(Machine, name="tally"):
@@ -27,7 +28,7 @@ def holders_and_entries(machine: Any, call: object) -> list[tuple[int, int]]:
         node = cluster.leader
         cluster.finish(start(cluster, node, lambda it: it.reconfigure(idempotency_period=3)))
         cluster.finish(start(cluster, node, lambda it: it.execute(call, idempotency_key="a")))
-        appliers = [cluster.group(each)._running.host.applier for each in cluster.nodes]
+        appliers = [applier_of(cluster.group(each)) for each in cluster.nodes]
         first, seen = cluster.group(node).applied, list[tuple[int, int]]()
         for _ in range(3):
             cluster.run_for(2)

@@ -11,7 +11,7 @@ from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
 from mosaik.transport import Link
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
 
 CONFIG = fast(max_missed_heartbeats=3)
 GROUP = GroupConfig(KEY, CONFIG, NoOp().signature())

@@ -14,8 +14,9 @@ from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Ticket
 from mosaik.transport import MemoryHub
-from tests.groups.fakes import KEY, fast
 from tests.replica.identity.validator import KIND, Validator
+from tests.support.fakes import KEY, fast
+from tests.support.probes import view_of
 
 AnyGroup = Group[Any, Any, Any]
 
@@ -71,5 +72,5 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 
 def has_log(group: AnyGroup) -> bool:
-    view = group._running.view
+    view = view_of(group)
     return view is not None and bool(view.cluster_id)

@@ -7,8 +7,8 @@ import time
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.ticket import Ticket
-from tests.groups.fakes import World
 from tests.replica.bonds.bonding import GROUP
+from tests.support.fakes import World
 
 
 def publish_fake_members(

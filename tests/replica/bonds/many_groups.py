@@ -5,7 +5,7 @@ from __future__ import annotations
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import FakeNode, FakeStore
+from tests.support.fakes import FakeNode, FakeStore
 
 
 def join_many(

@@ -24,10 +24,11 @@ from mosaik.replica.bonds.mesh import Mesh
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey
 from mosaik.transport import CloseReason
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.replica.bonds.bonding import bonded, closed, start
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.replica.bonds.fake_members import publish_fake_members
+from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.probes import mesh_of
 from tests.waiting import leave_time, turns, until
 
 CONFIG = fast()
@@ -224,7 +225,7 @@ async def test_bond_ended_for_missing_ticket_is_counted_once(
     (_, group), (node, _), bond = await pair(world, validator, clock.now + 1000)
     node.revise(tickets=())
     for _ in range(3):  # Before the link reports its end.
-        group._running.mesh.reconcile()
+        mesh_of(group).reconcile()
     assert await ended(bond) == CloseReason.NOT_ALLOWED
     assert group.bonds().refused["NOT_ALLOWED"] == 1
 

@@ -30,8 +30,9 @@ from mosaik.replica.bonds.wire import (
 )
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import Multiplexer
-from tests.groups.fakes import KEY, FakeNode, World
 from tests.replica.bonds.bonding import GROUP, bonded, closed, dial, join, start
+from tests.support.fakes import KEY, FakeNode, World
+from tests.support.probes import view_of
 from tests.waiting import leave_time, until
 
 
@@ -253,7 +254,7 @@ async def test_leader_accepts_forward_only_for_its_term_and_cluster(
         await group.when().online()
         _, streams = await bond_by_hand(world, node)
         link = streams.first
-        term, view = group.log_position.term, group._running.view
+        term, view = group.log_position.term, view_of(group)
         assert view is not None
 
         async def answer() -> Any:

@@ -23,10 +23,10 @@ from mosaik.replica.identity.key import KeyRing
 from mosaik.tickets import Ticket
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.dial_errors import combine_errors
-from tests.groups.fakes import KEY, FakeStore, fast
-from tests.internals import discovery_of
 from tests.replica.bonds.discovering import AnyGroup, Nodes, has_log, nodes
 from tests.replica.identity.validator import KIND, Validator
+from tests.support.fakes import KEY, FakeStore, fast
+from tests.support.probes import discovery_of, view_of
 from tests.waiting import leave_time, until
 
 __all__ = ["nodes"]
@@ -359,7 +359,7 @@ async def test_durable_node_warns_only_if_it_may_bootstrap_alone_by_mistake(
 ) -> None:
     config = fast(bootstrap_expect=expect)
     group = nodes.join(await nodes.start(*bootstrap), config, store=FakeStore())
-    await until(lambda: group._running.view is not None)
+    await until(lambda: view_of(group) is not None)
     assert ("bootstrap_expect is 1" in caplog.text) == warns
 
 

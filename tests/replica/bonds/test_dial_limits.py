@@ -12,8 +12,9 @@ from mosaik.primitives.ids import PeerId
 from mosaik.replica.bonds import bootstrap_guard, connection
 from mosaik.replica.bonds.mesh import Mesh
 from mosaik.transport import Link
-from tests.groups.fakes import World, fast
 from tests.replica.bonds.many_groups import join_many
+from tests.support.fakes import World, fast
+from tests.support.probes import mesh_of
 from tests.waiting import leave_time, until
 
 
@@ -88,7 +89,7 @@ async def test_dial_that_completes_mesh_needs_no_turn(
     groups = join_many([*spokes, hub], 1, PATIENT)
     await until(lambda: all(len(group.bonds()) == 2 for group in groups), 20)
     for spoke in groups[:2]:
-        for shared in spoke._running.mesh.peering._connections.values():
+        for shared in mesh_of(spoke).peering._connections.values():
             monkeypatch.setattr(shared.turns, "_limit", 0)
     later = join_many([*spokes, hub], 2, PATIENT, first=1)
     await until(lambda: all(len(group.bonds()) == 2 for group in later), 20)

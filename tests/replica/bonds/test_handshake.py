@@ -14,8 +14,8 @@ from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.transport.contract import CloseReason, Link
-from tests.groups.fakes import KEY, FakeNode, World
 from tests.replica.bonds.bonding import GROUP, AnyGroup, closed, dial, handshake_reply, join
+from tests.support.fakes import KEY, FakeNode, World
 
 
 class FakeAcceptor:

@@ -16,7 +16,7 @@ from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.transport import Link
-from tests.internals import discovery_of
+from tests.support.probes import discovery_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")

@@ -9,8 +9,8 @@ import pytest
 from mosaik.errors import DialError
 from mosaik.primitives.ids import PeerId
 from mosaik.transport import CloseReason, Link
-from tests.groups.fakes import World
 from tests.replica.bonds.bonding import GROUP, bonded, closed, dial, join, start
+from tests.support.fakes import World
 from tests.waiting import leave_time, turns, until
 
 

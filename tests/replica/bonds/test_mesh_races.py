@@ -14,8 +14,9 @@ from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, RepairRequest, bon
 from mosaik.replica.driver import Driver
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import HEADER, WHOLE
-from tests.groups.fakes import KEY, FakeNode, World
 from tests.replica.bonds.bonding import GROUP, handshake_reply, join, start
+from tests.support.fakes import KEY, FakeNode, World
+from tests.support.probes import mesh_of
 from tests.waiting import until
 
 
@@ -104,7 +105,7 @@ async def test_stopped_mesh_forms_no_bond(world: World) -> None:
     other._handlers[PROTOCOL] = lambda _: None
     group = join(node)
     await group.when().online()
-    mesh = group._running.mesh
+    mesh = mesh_of(group)
     await group.close()
     link = await node.dial(other.transport.address, other.peer, 1.0)
     mesh._form_bond(link, other.entry(), 3, HandshakeEnd(bytes(32), b"", SUPPORTED))

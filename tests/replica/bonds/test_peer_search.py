@@ -11,9 +11,10 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.replica.bonds.dialer import FAILURE_DELAY, MAX_ATTEMPTS
 from mosaik.transport import Link
-from tests.groups.fakes import FakeNode, World
 from tests.replica.bonds.bonding import GROUP, AnyGroup, bonded, join
 from tests.replica.bonds.fake_members import publish_fake_members
+from tests.support.fakes import FakeNode, World
+from tests.support.probes import mesh_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
@@ -120,7 +121,7 @@ async def test_search_keeps_nothing_about_an_entry_that_was_replaced(world: Worl
     """The catalog limits the bytes of the current entries, so a peer could leave larger ones behind."""
     group = join(await world.node())
     await group.when().online()
-    mesh, secret, now = group._running.mesh, SecretKey.generate(), int(time.time() * 1000)
+    mesh, secret, now = mesh_of(group), SecretKey.generate(), int(time.time() * 1000)
     groups = frozenset({GROUP.group_id})
     entry = PeerEntry(
         network=world.network, version=PeerVersion(now, now), peer=secret.peer, groups=groups

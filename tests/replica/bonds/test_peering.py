@@ -15,10 +15,10 @@ from mosaik.replica.bonds.mesh import Mesh
 from mosaik.replica.bonds.wire import Goodbye, bond_codec
 from mosaik.transport import CloseReason
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import FakeNode, World, fast
-from tests.internals import bonds_of
 from tests.replica.bonds.bonding import GROUP, closed, join, start
 from tests.replica.bonds.many_groups import join_many
+from tests.support.fakes import FakeNode, World, fast
+from tests.support.probes import bonds_of, mesh_of
 from tests.waiting import until
 
 CONFIG = fast(bootstrap_expect=2, election_timeout=5.0, max_missed_heartbeats=1000)
@@ -48,7 +48,7 @@ async def test_stream_of_peer_that_knows_only_another_key_is_refused(world: Worl
     (one, other), groups = await bonded_pairs(world, 1)
     async with join(other) as secret:
         await secret.when().online()
-        connection = groups[0]._running.mesh.peering.connection_to(other.peer)
+        connection = mesh_of(groups[0]).peering.connection_to(other.peer)
         assert connection is not None
         stream = connection.streams.open()
         stream.send(start(one, stream, GroupKey.generate()))

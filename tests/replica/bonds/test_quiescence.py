@@ -16,8 +16,9 @@ from mosaik.machines import Counter
 from mosaik.replica.bonds.connection import SharedConnection
 from mosaik.replica.bonds.quiescence import Quiescence
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import FakeNode, FakeStore, World, fast
 from tests.replica.bonds.many_groups import join_many
+from tests.support.fakes import FakeNode, FakeStore, World, fast
+from tests.support.probes import driver_of, mesh_of, port_of, replica_of
 from tests.waiting import leave_time, until
 
 #: Bonds never time out here, so that only the wake-up rule can end a quiescence.
@@ -25,7 +26,7 @@ CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10
 
 
 def is_quiescent(group: CounterGroup) -> bool:
-    return group._running._driver._quiescence.is_quiescent
+    return driver_of(group)._quiescence.is_quiescent
 
 
 class Member:
@@ -57,7 +58,7 @@ async def members(world: World) -> AsyncIterator[list[Member]]:
 
 def fail_store(member: Member) -> None:
     member.store.refuse_open = error = StorageUnavailable("planted by the test")
-    member.group._running.release_store(error)
+    replica_of(member.group).release_store(error)
 
 
 def do_nothing(_: object) -> None:
@@ -66,7 +67,7 @@ def do_nothing(_: object) -> None:
 
 def stop_failovers(members: list[Member], monkeypatch: pytest.MonkeyPatch) -> None:
     for each in members:
-        monkeypatch.setattr(each.group._running.mesh.peering.failovers, "_limit", 0)
+        monkeypatch.setattr(mesh_of(each.group).peering.failovers, "_limit", 0)
 
 
 def has_leader(members: list[Member]) -> bool:
@@ -77,7 +78,7 @@ FAILURES: dict[str, Callable[[World, Member], object]] = {
     "crash": lambda world, leader: leader.node.crash(),
     "partition": lambda world, leader: world.hub.isolate(leader.node.peer),
     "store": lambda world, leader: fail_store(leader),
-    "end": lambda world, leader: leader.group._running.request_stop(),
+    "end": lambda world, leader: replica_of(leader.group).request_stop(),
 }
 
 
@@ -85,7 +86,7 @@ async def test_quiescent_group_takes_no_steps_until_a_request(
     members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps, step = list[Consensus](), Consensus.step
-    cores = [each.group._running.port.core for each in members]
+    cores = [port_of(each.group).core for each in members]
 
     def counted(core: Consensus, *arguments: Any) -> Any:
         steps.append(core)

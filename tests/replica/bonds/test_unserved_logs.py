@@ -21,13 +21,13 @@ from mosaik.groups import Observer
 from mosaik.machines import Counter
 from mosaik.primitives.ids import Digest
 from mosaik.replica.bonds import bootstrap_guard
-from mosaik.services.status import build_report
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
 from mosaik.transport import MemoryHub
-from tests.groups.fakes import KEY, fast
 from tests.replica.bonds.discovering import AnyGroup, Nodes, has_log, nodes
 from tests.storage.stores import require
+from tests.support.fakes import KEY, fast
+from tests.support.probes import replica_of, report_of
 from tests.waiting import leave_time, until
 
 __all__ = ["nodes"]
@@ -96,7 +96,7 @@ def printed(error: Exception, command: str) -> list[str]:
 
 
 def codes(group: AnyGroup) -> list[str]:
-    return [each.code for each in build_report(group._running).problems]
+    return [each.code for each in report_of(group).problems]
 
 
 def rebind_options(directory: Path, machine: type[Counter]) -> list[str]:
@@ -226,7 +226,7 @@ async def test_new_group_bootstraps_once_the_old_one_is_joined_during_the_wait(
     monkeypatch.setattr(bootstrap_guard, "JOIN_TIMEOUT", 60)
     await add_once(tmp_path)
     async with started(tmp_path) as node, join(node, NEW_KEY) as new:
-        await until(lambda: new._running.guard._blocked_at is not None)
+        await until(lambda: replica_of(new).guard._blocked_at is not None)
         assert codes(new) == ["not_bootstrapped"]
         async with join(node):
             assert await add(new) == 1

@@ -12,8 +12,9 @@ from mosaik.primitives.old_release import OLD_PEER
 from mosaik.replica.bonds import handshake, mesh
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
-from tests.groups.fakes import FakeNode, World
 from tests.replica.bonds.bonding import AnyGroup, join
+from tests.support.fakes import FakeNode, World
+from tests.support.probes import mesh_of
 from tests.waiting import until
 
 ID = bytes(32)
@@ -57,7 +58,7 @@ async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
     assert remedy.format(own=own.peer.short) in caplog.text
     for group in groups:
         assert group.bonds().is_empty
-        assert group._running.mesh.claimants(), "the node would bootstrap a second cluster"
+        assert mesh_of(group).claimants(), "the node would bootstrap a second cluster"
     for group in groups:
         await group.close()
 

@@ -10,8 +10,8 @@ import pytest
 from mosaik import Group, GroupKey, Network
 from mosaik.collections import Dict
 from mosaik.errors import GroupError
-from tests.groups.fakes import KEY, fast
 from tests.streams.support import Nodes
+from tests.support.fakes import KEY, fast
 
 BOTH = KEY.successor()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from mosaik.groups import ConsensusConfig, Group, GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
-from tests.groups.fakes import KEY, fast
+from tests.support.fakes import KEY, fast
 
 CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
 

@@ -17,7 +17,8 @@ from mosaik.primitives.hard_state import HardState
 from mosaik.replica import lifecycle
 from mosaik.storage import Batch
 from tests.groups.counters import CounterGroup, close_all
-from tests.groups.fakes import KEY, FakeNode, World, fast
+from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 Image = dict[int, bytes]
@@ -82,13 +83,13 @@ class Member:
 
     @property
     def hard_state(self) -> HardState:
-        opened = self.group._running.opened
+        opened = replica_of(self.group).opened
         assert opened is not None
         return opened.storage.hard_state
 
     async def roll_back(self, image: Image) -> None:
         """Replace the store's contents, and wait until the node has reopened it or ended."""
-        running, before = self.group._running, self.group._running.opened
+        running, before = replica_of(self.group), replica_of(self.group).opened
         self.server.fail_over(image)
         await until(lambda: running.has_ended or running.opened not in (None, before))
 
@@ -96,7 +97,7 @@ class Member:
         return await self.group.query(Counter.Value(), Consistency.WEAK)
 
     async def cause(self) -> BaseException | None:
-        await asyncio.wait_for(self.group._running.wait_ended(), 20)
+        await asyncio.wait_for(replica_of(self.group).wait_ended(), 20)
         with pytest.raises(GroupTerminated) as raised:
             await self.group.execute(Counter.Increment(1))
         return raised.value.__cause__

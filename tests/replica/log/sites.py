@@ -10,8 +10,8 @@ from mosaik.machines import Counter
 from mosaik.storage import Capability, Description, Store
 from mosaik.storage.framework.format.segments import HEAD_SIZE
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import KEY, FakeNode, fast
 from tests.storage.support import Disk, DiskEngine, open_disk
+from tests.support.fakes import KEY, FakeNode, fast
 
 
 class Engine(DiskEngine):

@@ -9,7 +9,7 @@ from typing import Any
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from tests.groups.counters import CounterGroup, join, settle
-from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.support.fakes import FakeNode, FakeStore, World, fast
 
 
 async def formed(

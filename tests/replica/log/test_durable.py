@@ -11,8 +11,8 @@ from mosaik.errors import GroupTerminated, StorageError, StorageLocked, StorageM
 from mosaik.groups import GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
-from tests.groups.fakes import fast
 from tests.replica.log.real_stores import join
+from tests.support.fakes import fast
 
 DRIVERS = {"sqlite": "sqlite3", "lmdb": "lmdb", "rocksdb": "rocksdict"}
 

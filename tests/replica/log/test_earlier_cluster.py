@@ -10,7 +10,7 @@ from mosaik import GroupTerminated, Network, SnapshotPolicy
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.groups.fakes import KEY, fast
+from tests.support.fakes import KEY, fast
 
 
 async def deploy(root: Path, storage: str, identity: SecretKey | None = None) -> int:

@@ -19,9 +19,10 @@ from mosaik.replica.log import open, repair, repair_fetch
 from mosaik.replica.log.repair_fetch import RepairFetcher
 from mosaik.storage import Store
 from tests.groups.counters import close_all, join, settle
-from tests.groups.fakes import World
 from tests.replica.log.sites import Site
 from tests.storage.support import Disk, entries, identity, open_disk
+from tests.support.fakes import World
+from tests.support.probes import view_of
 from tests.waiting import leave_time, until
 
 COMMANDS = 12
@@ -99,10 +100,10 @@ async def test_repair_keeps_waiting_beside_peer_with_suspect_tail(
     with monkeypatch.context() as patch:
         patch.setattr(repair_fetch, "MAX_WAIT", 0.5)
         first = sites[0].join()
-        await until(lambda: first._running.view is not None)  # It has given up the repair.
+        await until(lambda: view_of(first) is not None)  # It has given up the repair.
     second = sites[1].join()
     await leave_time(2 * repair_fetch.PEER_WAIT)
-    assert second._running.view is None
+    assert view_of(second) is None
     groups = [first, second, sites[2].join()]
     for group in groups:
         await group.when().online()
@@ -129,7 +130,7 @@ async def test_replica_that_gave_up_still_serves_entries_after_corrupt_one(
     sites[0].flip(last - 5)
     sites[1].flip(last - 1)
     first, third = sites[0].join(), sites[2].join()
-    await until(lambda: first._running.view is not None)  # It has given up the repair.
+    await until(lambda: view_of(first) is not None)  # It has given up the repair.
     second = sites[1].join()
     for group in (first, second, third):
         await group.when().online()

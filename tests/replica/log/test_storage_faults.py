@@ -38,8 +38,9 @@ from mosaik.storage import LogIdentity
 from mosaik.storage.backends.memory.store import InMemoryLogStore
 from mosaik.storage.framework.state import LogSlot
 from tests.groups.counters import close_all, join, settle
-from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.replica.log.store_faults import Fault, formed
+from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.probes import driver_of, replica_of
 from tests.waiting import until
 
 
@@ -198,7 +199,7 @@ async def test_transient_open_error_is_retried_without_limit(
 
     monkeypatch.setattr(RunningGroup, "_back_off", pause)
     store.refuse_open = StorageFull("planted by the test")
-    group._running._on_storage_error(StoragePoisoned("planted by the test"))
+    replica_of(group)._on_storage_error(StoragePoisoned("planted by the test"))
     await until(lambda: len(pauses) >= 1500)
     await group.when().online()
     assert max(pauses) == 10
@@ -224,14 +225,14 @@ async def test_poisoned_store_is_released_by_all_groups_without_recursion(world:
     await asyncio.gather(*(group.when().online() for group in groups))
     depths: list[int] = []
     for group in groups:
-        detach = group._running._driver.detach
+        detach = driver_of(group).detach
 
         def record_depth(detach: Callable[[], None] = detach) -> None:
             depths.append(len(inspect.stack(0)))
             detach()
 
-        group._running._driver.detach = record_depth  # type: ignore[method-assign]  # on this instance only
-    groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
+        driver_of(group).detach = record_depth  # type: ignore[method-assign]  # on this instance only
+    replica_of(groups[0])._on_storage_error(StoragePoisoned("planted by the test"))
     assert len(depths) == len(groups)
     assert max(depths) <= min(depths) + 2
     await asyncio.gather(*(group.when().online() for group in groups))
@@ -363,7 +364,7 @@ async def test_group_ends_when_its_store_fails_to_notice_a_rollback(
     }
     store.shared._slots[key] = LogSlot(log.identity, replace(log.slot.state, **changes[lost]))
     ended = group.when().committed().advanced()
-    group._running._on_storage_error(StoragePoisoned("planted by the test"))
+    replica_of(group)._on_storage_error(StoragePoisoned("planted by the test"))
     with pytest.raises(GroupTerminated, match="rolled back or replaced") as raised:
         await asyncio.wait_for(ended, 10)
     assert isinstance(raised.value.__cause__, UnexpectedStore)
@@ -413,7 +414,7 @@ async def test_accepted_command_is_outcome_unknown_when_new_member_loses_its_log
     await until(lambda: second.leader is not None)
     pending = second._requests.execute(Counter.Increment(100))  # A session would wait for the log.
     await until(writing.is_set)
-    await until(lambda: first._running.machine.query(Counter.Value()) == 100)
+    await until(lambda: replica_of(first).machine.query(Counter.Value()) == 100)
     world.hub.separate(leader.peer, newcomer.peer)
     committed.set()
     with pytest.raises(OutcomeUnknown):

@@ -30,8 +30,8 @@ from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import IndexRange
 from mosaik.storage import Batch, Capability, open_storage
 from mosaik.storage.framework.format import sync_failure
-from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.storage.support import PEER, entries, identity
+from tests.support.fakes import KEY, FakeNode, World, fast
 
 
 @pytest.fixture(autouse=True)

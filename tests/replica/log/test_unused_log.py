@@ -20,11 +20,12 @@ from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.offline import open_offline
 from mosaik.tickets import Ticket
-from tests.groups.fakes import fast
 from tests.replica.bonds.discovering import AnyGroup, Nodes, nodes
 from tests.replica.identity.validator import KIND
 from tests.storage.adapter.stores import DictStore
 from tests.storage.stores import require
+from tests.support.fakes import fast
+from tests.support.probes import view_of
 from tests.waiting import until
 
 __all__ = ["nodes"]
@@ -87,7 +88,7 @@ async def test_unused_log_is_not_taken_from_a_running_group_or_another_machine(
 ) -> None:
     network = await nodes.start(identity=None, data_dir=tmp_path)
     async with nodes.join(network, fast(bootstrap_expect=3), store="sqlite") as waiting:
-        await until(lambda: waiting._running.view is not None)
+        await until(lambda: view_of(waiting) is not None)
         second = nodes.join(network, WRONG, store="sqlite")
         assert isinstance(await failure(second), StorageMismatch)
     async with nodes.join(network, store="sqlite", machine=NoOp()) as other:

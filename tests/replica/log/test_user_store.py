@@ -16,8 +16,8 @@ from mosaik.errors import (
 from mosaik.groups import Group
 from mosaik.machines import Counter
 from mosaik.storage import InMemoryLogStore, SqliteLogStore
-from tests.groups.fakes import fast
 from tests.storage.adapter.stores import DictStore
+from tests.support.fakes import fast
 
 KEY, OTHER_KEY = GroupKey.generate(), GroupKey.generate()
 

@@ -18,7 +18,7 @@ from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.replica.requests.command_codec import VALIDATED_PER_TURN, CommandCodec
 from tests.groups.counters import close_all, formed, join
-from tests.groups.fakes import FAST, KEY, FakeStore, World, fast
+from tests.support.fakes import FAST, KEY, FakeStore, World, fast
 
 
 async def test_invalid_command_is_refused_at_call(world: World) -> None:

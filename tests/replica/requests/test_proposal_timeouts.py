@@ -14,8 +14,9 @@ from mosaik.replica.calls.results import Pending
 from mosaik.replica.requests.batching import MAX_INFLIGHT_BYTES
 from mosaik.replica.requests.request import MAX_BATCH_BYTES
 from tests.groups.counters import join
-from tests.groups.fakes import World
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
+from tests.support.fakes import World
+from tests.support.probes import port_of
 from tests.waiting import until
 
 
@@ -149,7 +150,7 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
     world, loop, happened = World(), asyncio.get_running_loop(), list[str]()
     group = join(await world.node())
     await group.when().online()
-    port, (ours, theirs) = group._running.port, socket.socketpair()
+    port, (ours, theirs) = port_of(group), socket.socketpair()
     real_step = port.turns.on_turn
 
     def step() -> None:

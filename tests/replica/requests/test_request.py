@@ -23,8 +23,8 @@ from mosaik.replica.requests.request import (
     resolve_each,
 )
 from tests.groups.counters import join
-from tests.groups.fakes import World
 from tests.replica.requests.pipeline_harness import A1, PipelineHarness, outcome
+from tests.support.fakes import World
 
 
 def submit(harness: PipelineHarness, count: int) -> list[Outcomes]:

@@ -16,7 +16,7 @@ from mosaik.admin.force_new.apply import apply_plan
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.network import Network
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.groups.fakes import KEY, fast
+from tests.support.fakes import KEY, fast
 
 AnyGroup = Group[Any, Any, Any]
 ONE: Final = Counter.Increment(1)

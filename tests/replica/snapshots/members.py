@@ -13,8 +13,9 @@ from mosaik.machines import Counter
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import SnapshotMessage
 from mosaik.replica.snapshots.transfer import SnapshotTransfers
-from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.replica.snapshots.harness import ONE, VALUE, AnyGroup, FlakyStore, files
+from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.probes import replica_of, view_of
 from tests.waiting import until
 
 #: Bytes that do not compress, so that a snapshot takes several windows.
@@ -81,7 +82,7 @@ class Member:
 
     @property
     def transfers(self) -> SnapshotTransfers:
-        return self.group._running.transfers
+        return replica_of(self.group).transfers
 
     @property
     def files(self) -> list[Path]:
@@ -89,7 +90,7 @@ class Member:
 
     @property
     def pruned_index(self) -> int:
-        view = self.group._running.view
+        view = view_of(self.group)
         return view.pruned_index if view is not None else 0
 
     def messages(self, kind: type[Any]) -> list[Any]:

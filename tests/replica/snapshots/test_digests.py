@@ -16,8 +16,9 @@ from mosaik.machines import Counter, KeyValue, Map, StateMachine
 from mosaik.machines.key_value import Put, Transaction
 from mosaik.replica.snapshots import digests
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.groups.fakes import KEY, World, fast
 from tests.replica.snapshots.harness import ONE, AnyGroup
+from tests.support.fakes import KEY, World, fast
+from tests.support.probes import applier_of, snapshots_of
 from tests.waiting import until
 
 
@@ -89,7 +90,7 @@ async def test_point_inside_batch_is_captured_exactly(
     groups = await form([Counter() for _ in range(3)])
     point = await groups[0].execute(ONE) + 5
     for group in groups:
-        group._running.snapshots.digests.point = point
+        snapshots_of(group).digests.point = point
     await groups[0].execute_many([ONE] * 50)
     await until(lambda: equal_at(caplog) == [point] * 6)
 
@@ -120,7 +121,7 @@ async def test_member_with_results_cached_as_tokens_is_equal_and_answers_retry(
     form: Form, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     groups = await form([KeyValue() for _ in range(3)])
-    old, new, _ = (group._running.host.applier.sessions for group in groups)
+    old, new, _ = (applier_of(group).sessions for group in groups)
     command = Transaction(then=(Put("a", b"1"),))
     with monkeypatch.context() as patch:
         patch.setattr(old, "codec", ResultCodec([KeyValue().result_type]))

@@ -15,8 +15,8 @@ from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.storage import Change
 from mosaik.storage.backends.free_space import segment_bytes
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
-from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.replica.snapshots.harness import AnyGroup, files, pruned_index, running
+from tests.support.fakes import KEY, FakeNode, World, fast
 from tests.waiting import until
 
 pytest.importorskip("lmdb")

@@ -28,10 +28,11 @@ from mosaik.replica.snapshots.page_files import PageFiles
 from mosaik.services.purge.member import Purger
 from mosaik.storage import page_file
 from mosaik.storage.page_file import PageFile
-from tests.groups.fakes import KEY, fast
 from tests.planting import Change, edits, returns, skips
 from tests.replica.snapshots.paged_shop import flip_bits
 from tests.services.purge.people import MARK, holders
+from tests.support.fakes import KEY, fast
+from tests.support.probes import applier_of, replica_of
 from tests.waiting import until
 
 
@@ -144,12 +145,12 @@ class Node:
         assert [each for each in kinds if each.startswith("pages_")] == [*events]
 
     async def settle(self) -> None:
-        running = self.group._running
+        running = replica_of(self.group)
         await until(lambda: not running.page_files._is_wanted and running.snapshots._job is None)
         await until(lambda: not running.page_files._job or running.page_files._job.done())
 
     async def checkpoint(self) -> None:
-        self.group._running.page_files.want_checkpoint()
+        replica_of(self.group).page_files.want_checkpoint()
         await self.settle()
 
     def files(self, pattern: str = "*") -> list[Path]:
@@ -406,7 +407,7 @@ async def test_purge_erases_the_file_of_an_earlier_run_that_no_checkpoint_names(
     await node.start()
     await node.write(31)
     await node.group.reconfigure(idempotency_period=1)
-    while node.group._running.host.applier.sessions.keys.uses_file:
+    while applier_of(node.group).sessions.keys.uses_file:
         await asyncio.sleep(0.1)
         await node.group.execute(Tally.grow(0))  # Only an entry lets keys expire.
     with pytest.MonkeyPatch.context() as patch:  # As if a few keys had kept the table in use.

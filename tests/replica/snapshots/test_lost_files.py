@@ -24,6 +24,7 @@ from tests.replica.log.sites import Engine, Site
 from tests.replica.snapshots.harness import ONE, VALUE, corrupt
 from tests.replica.snapshots.members import Member, Members, count_and_prune
 from tests.storage.support import open_disk
+from tests.support.probes import driver_of
 from tests.waiting import until
 
 
@@ -56,7 +57,7 @@ async def test_peer_takes_snapshot_for_member_that_lost_its_own(
     victim.start()
     assert await victim.value() == 10
     if not enabled:
-        assert [peer.group._running._driver._source._pruning_index for peer in peers] == [0, 0]
+        assert [driver_of(peer.group)._source._pruning_index for peer in peers] == [0, 0]
 
 
 @pytest.mark.slow

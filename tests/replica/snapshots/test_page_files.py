@@ -35,9 +35,10 @@ from mosaik.replica.snapshots import page_files
 from mosaik.replica.snapshots.page_files import PageFiles
 from mosaik.storage import page_file
 from mosaik.storage.page_file import PageFile
-from tests.groups.fakes import KEY, fast
 from tests.planting import Change, edits, skips
 from tests.replica.snapshots.paged_shop import Shop, flip_bits
+from tests.support.fakes import KEY, fast
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -78,13 +79,13 @@ class Node:
             self.model.step()
 
     async def checkpoint(self) -> None:
-        files = self.group._running.page_files
+        files = replica_of(self.group).page_files
         files.want_checkpoint()
         await files._job
 
     def corrupt_and_report_late(self) -> None:
         """Let the leader go on for a while after the fault, so that only its own checks protect it."""
-        file, loop = self.group._running.page_files.file, self.group._running._loop
+        file, loop = replica_of(self.group).page_files.file, replica_of(self.group)._loop
         file.on_fault = partial(loop.call_soon_threadsafe, loop.call_later, 0.5, file.on_fault)
         flip_bits(self.directory)
 
@@ -330,7 +331,7 @@ async def test_query_that_waits_for_a_slow_disk_meets_its_time_limit(
 
 async def test_corrupt_file_that_is_still_open_takes_no_room(node: Node) -> None:
     [path] = node.pages.rglob("pages")
-    file = node.group._running.page_files.file
+    file = replica_of(node.group).page_files.file
     flip_bits(node.directory)
     with suppress(QueryOffline):
         await node.group.query(Shop.digest())
@@ -342,7 +343,7 @@ async def test_corrupt_file_that_is_still_open_takes_no_room(node: Node) -> None
 async def test_leader_that_replays_its_log_after_a_bad_page_hands_over(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    running = node.group._running
+    running = replica_of(node.group)
     applier, leader = running.host.applier, running.host.leader
     monkeypatch.setattr(applier, "_fill_buffer", lambda: False)
     monkeypatch.setattr(running.port, "resign", resign := Mock())

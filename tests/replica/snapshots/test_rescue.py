@@ -39,6 +39,7 @@ from tests.replica.log.rollbacks import (
     images,
     notice_quickly,
 )
+from tests.support.probes import replica_of, snapshots_of
 from tests.waiting import leave_time, until
 
 __all__ = ["cluster", "notice_quickly"]
@@ -106,9 +107,9 @@ async def test_saved_state_outlasts_a_restart_on_the_rolled_back_stores(cluster:
     for each in members:
         await each.group.close()
         each.join()
-    await until(lambda: all(each.group._running.opened for each in members))
+    await until(lambda: all(replica_of(each.group).opened for each in members))
     for each in members:
-        await each.group._running.snapshots.wait_for_scan()
+        await snapshots_of(each.group).wait_for_scan()
     await leave_time(0.5)
     assert all([*directory(each).glob("snapshots/*.snap")] for each in members)
     assert await recover(await plan_for(members), members) == [5, 5, 5]
@@ -130,7 +131,7 @@ async def close_during_outage(member: Member, *, is_noticed: bool = True) -> Non
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Server, "image", fail)
         if is_noticed:
-            await until(lambda: member.group._running.store_error)
+            await until(lambda: replica_of(member.group).store_error)
         await member.group.close()
 
 
@@ -174,8 +175,8 @@ async def test_saved_state_outlasts_a_failed_read_at_a_restart(
     with monkeypatch.context() as patch:
         patch.setattr(SnapshotArchive, "_scan", fail)
         member.join()
-        await until(lambda: member.group._running.opened)
-        snapshots = member.group._running.snapshots
+        await until(lambda: replica_of(member.group).opened)
+        snapshots = snapshots_of(member.group)
         await snapshots.wait_for_scan()
         await snapshots.require_inventory().delete_unused(0)
     assert (await plan_for(members)).surviving_stores[0].saved_index

@@ -31,6 +31,7 @@ from tests.replica.snapshots.harness import (
     pruned_index,
     running,
 )
+from tests.support.probes import snapshots_of, view_of
 from tests.waiting import until
 
 
@@ -61,7 +62,7 @@ async def test_snapshot_of_restored_replica_keeps_cluster_facts(tmp_path: Path) 
         async with running(tmp_path, keep=1) as group:
             assert (await group.execute(ONE)).result == start + 1
             assert (await group.snapshot()).index == await pruned_index(group)
-            snapshot = group._running.snapshots.require_inventory().valid[-1]
+            snapshot = snapshots_of(group).require_inventory().valid[-1]
             seen.append(snapshot.metadata)
     assert seen[0].first_command > seen[0].bootstrapped > 0
     assert 0 < seen[0].time_ms <= seen[1].time_ms <= seen[2].time_ms
@@ -95,8 +96,8 @@ async def test_start_reads_each_snapshot_once(tmp_path: Path) -> None:
                 yield block
 
     async with running(tmp_path, store=CountingStore(tmp_path / "snapshots")) as group:
-        await group._running.snapshots.wait_for_scan()
-        assert await group._running.snapshots.find_lost() == []
+        await snapshots_of(group).wait_for_scan()
+        assert await snapshots_of(group).find_lost() == []
     assert read == sizes
 
 
@@ -179,11 +180,11 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path, pa
         yield data
 
     async def fetch(recorded: SnapshotRef) -> bool:
-        await group._running.snapshots.receive(recorded, blocks())
+        await snapshots_of(group).receive(recorded, blocks())
         return True
 
     async with running(tmp_path, Probe(padding=padding), online=False) as group:
-        group._running.snapshots.restorer.fetch_from_peer = fetch
+        snapshots_of(group).restorer.fetch_from_peer = fetch
         await group.when().online()
         assert await group.query(VALUE) == 15
         await until(lambda: [each.read_bytes() for each in files(tmp_path)] == [data])
@@ -241,7 +242,7 @@ async def test_close_waits_for_thread_that_runs_restore(tmp_path: Path, padding:
     async with running(tmp_path, machine, online=False) as group:
         await gate.reached.wait()
         closing = asyncio.create_task(group.close())
-        await until(lambda: group._running.view is None)
+        await until(lambda: view_of(group) is None)
         assert not (await asyncio.wait([closing], timeout=0.05))[0]
         gate.open()
         await closing

@@ -28,6 +28,7 @@ from tests.replica.snapshots.harness import (
     join,
     running,
 )
+from tests.support.probes import applier_of
 
 
 async def count(directory: Path, machine: Durable, *steps: int, **policy: Any) -> Durable:
@@ -69,7 +70,7 @@ def as_stored(table: SessionTable) -> list[Any]:
 
 async def in_session(group: AnyGroup, sequence: int, first_unanswered: int) -> Any:
     """Increment in the session of a client, and return the result."""
-    epoch = group._running.host.applier.sessions.epoch
+    epoch = applier_of(group).sessions.epoch
     header = SessionHeader(SessionOp.COMMAND, 8, epoch, first_unanswered, sequence)
     payload = wrap(header, group._requests.codec.encode_checked(ONE))
     outcome = (await group._requests.execute(ONE, payload)).result
@@ -192,10 +193,10 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
         await group.execute(ONE)
         assert await in_session(group, 1, 0) == 1  # A duplicate renews the session.
         await group.execute(ONE)
-        sessions = as_stored(group._running.host.applier.sessions)
+        sessions = as_stored(applier_of(group).sessions)
     machine = machine.restarted()
     async with running(tmp_path, machine) as group:
-        assert as_stored(group._running.host.applier.sessions) == sessions
+        assert as_stored(applier_of(group).sessions) == sessions
         assert await in_session(group, 1, 0) == 1
     assert machine.calls == []
 
@@ -208,7 +209,7 @@ async def test_resumed_replica_has_no_session_of_an_earlier_cluster(tmp_path: Pa
     force_new_cluster(tmp_path)
     machine = await count(tmp_path, machine.restarted(), 1)
     async with running(tmp_path, machine) as group:
-        assert len(group._running.host.applier.sessions) == 1
+        assert len(applier_of(group).sessions) == 1
     assert machine.calls == []
 
 
@@ -226,9 +227,9 @@ async def test_resumed_replica_rebuilds_the_snapshot_metadata(tmp_path: Path) ->
     machine = Durable()
     async with running(tmp_path, machine) as group:
         await group.execute(ONE)
-        before = group._running.host.applier.metadata(b"")
+        before = applier_of(group).metadata(b"")
     async with running(tmp_path, machine.restarted()) as group:
-        after = group._running.host.applier.metadata(b"")
+        after = applier_of(group).metadata(b"")
         await asyncio.wait_for(group.snapshot(), 20)
     assert msgspec.structs.replace(after, time_ms=before.time_ms) == before
 

@@ -21,7 +21,6 @@ from mosaik.replica.snapshots import manager
 from mosaik.storage import open_storage
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.groups.fakes import KEY, World
 from tests.replica.snapshots.harness import (
     ONE,
     QUICK,
@@ -36,6 +35,8 @@ from tests.replica.snapshots.harness import (
     pruned_index,
     running,
 )
+from tests.support.fakes import KEY, World
+from tests.support.probes import snapshots_of, view_of
 from tests.waiting import until
 
 
@@ -72,9 +73,9 @@ async def test_snapshot_is_taken_when_configured_limit_is_reached(
     async with stage.with_state_machine(Counter()).join() as group:
         await group.when().online()
         await group.execute(ONE)
-        assert not group._running.snapshots._is_due()
+        assert not snapshots_of(group)._is_due()
         await group.execute_many([ONE] * 40)
-        await until(lambda: (view := group._running.view) is not None and view.pruned_index > 0)
+        await until(lambda: (view := view_of(group)) is not None and view.pruned_index > 0)
         snapshot = (await group.inspect()).snapshot
         assert snapshot is not None
         assert snapshot.url == "memory"
@@ -89,7 +90,7 @@ async def test_no_snapshot_is_due_if_state_outweighs_log_or_policy_is_disabled(
         first = await group.snapshot()
         for _ in range(5):
             await group.execute_many([ONE] * 10)
-        assert not group._running.snapshots._is_due()
+        assert not snapshots_of(group)._is_due()
         assert (await group.inspect()).snapshot == first
 
 
@@ -127,7 +128,7 @@ async def test_failed_snapshot_prunes_nothing_and_is_retried(
             await group.snapshot()
         assert await pruned_index(group) == 0
         machine.in_snapshot = store.before_put = lambda: None
-        await until(lambda: (view := group._running.view) is not None and view.pruned_index > 0)
+        await until(lambda: (view := view_of(group)) is not None and view.pruned_index > 0)
 
 
 @pytest.mark.slow
@@ -143,7 +144,7 @@ async def test_leftovers_are_deleted_although_every_snapshot_fails(
         await group.execute_many([ONE] * 50)
         await gate.reached.wait()
         file.with_name(f"{file.name}~partial-0").touch()
-        inventory = group._running.snapshots.require_inventory()
+        inventory = snapshots_of(group).require_inventory()
         inventory.has_garbage = True
         monkeypatch.setattr(inventory, "add_pending", Mock(side_effect=OSError("planted")))
         gate.open()
@@ -217,7 +218,7 @@ async def test_failed_write_of_record_keeps_snapshot_that_log_names(
 async def test_pinned_snapshot_holds_back_pruning_and_deletion(tmp_path: Path) -> None:
     async with running(tmp_path, keep=1) as group:
         first = await group.snapshot()
-        inventory = group._running.snapshots.require_inventory()
+        inventory = snapshots_of(group).require_inventory()
         with inventory.pin(inventory.valid[-1]):
             await group.execute(ONE)
             second = await group.snapshot()
@@ -247,7 +248,7 @@ async def test_log_deletes_its_own_snapshots_but_never_those_of_another_cluster(
         async with join(network, Probe(), "memory", store=shared) as group:
             await group.when().online()
             await group.execute(ONE)
-            await group._running.snapshots.wait_idle()
+            await snapshots_of(group).wait_idle()
             assert files(tmp_path) == others
             own = await group.snapshot()
             assert {*files(tmp_path)} == {*others, tmp_path / "snapshots" / own.name}
@@ -321,7 +322,7 @@ async def test_snapshot_is_due_when_log_reaches_ratio_times_the_last_one(
 ) -> None:
     async with running(tmp_path, Probe(padding=1), entries=10, log_ratio=ratio) as group:
         await group.snapshot()
-        manager, sizes = group._running.snapshots, [0]
+        manager, sizes = snapshots_of(group), [0]
         while manager.bytes_since_snapshot >= sizes[-1] and len(sizes) < 100:
             sizes.append(manager.bytes_since_snapshot)
             await group.execute_many([ONE] * 100)

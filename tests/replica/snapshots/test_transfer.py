@@ -15,9 +15,9 @@ from mosaik.consensus import Input, Received
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.replica.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
 from mosaik.replica.snapshots import download, inventory
-from tests.internals import bonds_of
 from tests.replica.snapshots.harness import ONE, corrupt, fail
 from tests.replica.snapshots.members import BALLAST, Member, Members, count_and_prune
+from tests.support.probes import bonds_of, driver_of, port_of, view_of
 from tests.waiting import until
 
 
@@ -251,7 +251,7 @@ async def test_download_is_cancelled_when_replica_leaves_its_cluster(members: Me
     (leader,) = await members.form(1)
     await count_and_prune(leader)
     new = await stalled_newcomer(members)
-    view = new.group._running.view
+    view = view_of(new.group)
     assert view is not None
     new.transfers.after_step(replace(view, cluster_id=b""))
     assert new.transfers.download is None
@@ -275,7 +275,7 @@ async def test_transfer_survives_reopened_store(members: Members, side: str) -> 
     await count_and_prune(leader)
     new = await stalled_newcomer(members)
     new.drop = lambda _: False
-    (leader if side == "sender" else new).group._running._driver._on_storage_error(
+    driver_of((leader if side == "sender" else new).group)._on_storage_error(
         StoragePoisoned("failed")
     )
     assert await new.value() == 10
@@ -296,7 +296,7 @@ async def test_member_without_snapshot_store_stops_with_remedy(members: Members)
 async def test_command_in_flight_across_install_is_applied_once(members: Members) -> None:
     """The follower is cut off once the leader has accepted its command."""
     leader, other, follower = await members.form(3)
-    requests, port = follower.group._requests, follower.group._running.port
+    requests, port = follower.group._requests, port_of(follower.group)
     on_accepted, push = requests._on_accepted, port.push
 
     def drop_messages(item: Input) -> None:

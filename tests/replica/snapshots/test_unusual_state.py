@@ -13,9 +13,9 @@ from mosaik import Client, Machine, command, query
 from mosaik.coordination import watch
 from mosaik.errors import CommandFailed
 from mosaik.network import Network
-from tests.groups.fakes import KEY
 from tests.replica.snapshots.harness import join
 from tests.state_machine.values.everyday import Stock
+from tests.support.fakes import KEY
 
 
 class Shares(Machine, name="shares"):

@@ -18,6 +18,7 @@ from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.clock_offset import measure_offset
 from tests.services.backup.bucket.logs import CLUSTER, GROUP, Log
 from tests.support.members import Member, Members
+from tests.support.probes import driver_of, replica_of
 from tests.waiting import until
 
 ONE: Final = Counter.Increment(1)
@@ -33,7 +34,7 @@ def sleep_for_a_night(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def start_quiescent(members: Members, bucket: Path, patch: pytest.MonkeyPatch) -> Member:
     (member,) = await members.form(1, backup=bucket.as_uri())
-    quiescence = member.group._running._driver._quiescence
+    quiescence = driver_of(member.group)._quiescence
     patch.setattr(quiescence, "_is_worthwhile", lambda: True)  # As on a node with several groups.
     await member.group.execute(ONE)
     await until(lambda: any(bucket.glob("*.base")))
@@ -66,7 +67,7 @@ async def test_member_that_starts_after_a_long_stop_never_shows_an_offset(
     (member,) = await members.form(1)
     await member.stop()
     sleep_for_a_night(monkeypatch)
-    running = member.join()._running
+    running = replica_of(member.join())
     while not member.group.is_leader:
         assert not measure_offset(running.log_time())
         await asyncio.sleep(0)

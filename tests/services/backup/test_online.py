@@ -17,9 +17,10 @@ from mosaik.services.backup import online as online_backup
 from mosaik.services.backup.online import stream_group
 from mosaik.storage.backup.checked import check_backup
 from tests.groups.counters import close_all, join
-from tests.groups.fakes import FakeStore, World
 from tests.replica.log.store_faults import Fault, formed
 from tests.replica.snapshots import harness
+from tests.support.fakes import FakeStore, World
+from tests.support.probes import replica_of, snapshots_of, view_of
 from tests.waiting import until
 
 
@@ -71,9 +72,9 @@ async def test_backup_fails_without_reachable_leader(
     await groups[0].execute(Counter.Increment(1))
     world.hub.isolate(nodes[0].peer)
     if restarted:
-        groups[0]._running._on_storage_error(StoragePoisoned("planted by the test"))
-        await until(lambda: groups[0]._running.view is None)
-        await until(lambda: groups[0]._running.view is not None)
+        replica_of(groups[0])._on_storage_error(StoragePoisoned("planted by the test"))
+        await until(lambda: view_of(groups[0]) is None)
+        await until(lambda: view_of(groups[0]) is not None)
     with pytest.raises(StorageUnavailable, match="did not catch up"):
         await groups[0].backup(tmp_path / "backup")
     assert not (tmp_path / "backup").exists()
@@ -91,7 +92,7 @@ async def test_backup_fails_on_leader_without_commit_in_its_term(
     await group.when().online()
     await group.execute(Counter.Increment(1))
     full = Fault(store, StorageFull, times=10_000)
-    group._running._on_storage_error(StoragePoisoned("planted by the test"))
+    replica_of(group)._on_storage_error(StoragePoisoned("planted by the test"))
     await full.hit.wait()
     with pytest.raises(StorageUnavailable, match="did not catch up"):
         await group.backup(tmp_path / "backup")
@@ -112,7 +113,7 @@ async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier:
     async with harness.running(tmp_path / "node", keep=1) as group:
         await advance(group, earlier)
         last = await group.execute(harness.ONE)
-        stream = stream_group(group._running)
+        stream = stream_group(replica_of(group))
         first = await anext(stream)
         await advance(group, 3)
         (tmp_path / "backup").write_bytes(b"".join([first, *[piece async for piece in stream]]))
@@ -133,12 +134,12 @@ async def test_backup_starts_at_snapshot_that_is_being_recorded(
         last = await group.execute(harness.ONE)
         held: asyncio.Queue[Compact] = asyncio.Queue()
         with monkeypatch.context() as patch:
-            patch.setattr(group._running.snapshots, "_submit", held.put_nowait)
+            patch.setattr(snapshots_of(group), "_submit", held.put_nowait)
             taking = asyncio.create_task(group.snapshot())
             compact = await held.get()
-        stream = stream_group(group._running)
+        stream = stream_group(replica_of(group))
         first = await anext(stream)
-        group._running.snapshots._submit(compact)
+        snapshots_of(group)._submit(compact)
         await taking
         (tmp_path / "backup").write_bytes(b"".join([first, *[piece async for piece in stream]]))
         assert check_backup(tmp_path / "backup").logs[0].last_id.index == last
@@ -152,7 +153,7 @@ async def test_backup_fails_when_it_holds_back_too_much_log(
     monkeypatch.setattr(inventory, "_HELD_INTERVALS", 0)
     async with harness.running(tmp_path / "node", keep=1) as group:
         await group.execute(harness.ONE)
-        stream = stream_group(group._running)
+        stream = stream_group(replica_of(group))
         await anext(stream)
         await advance(group, 3)
         with pytest.raises(StorageUnavailable, match="pruned before the backup had read it"):

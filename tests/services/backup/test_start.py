@@ -25,6 +25,7 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.planting import Bug, bug, edits, returns
 from tests.services.backup.bucket.logs import Log
 from tests.support.members import Member, Members
+from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
 ONE = Counter.Increment(1)
@@ -44,7 +45,7 @@ def unmount(bucket: Path) -> Callable[[], object]:
 
 
 def codes(member: Member) -> tuple[str, ...]:
-    return describe_to_peer(member.group._running).problems
+    return describe_to_peer(replica_of(member.group)).problems
 
 
 async def refusal_of(member: Member) -> str:
@@ -185,7 +186,7 @@ async def test_sole_voter_behind_its_backup_serves_with_another_url(
     assert "set [backup] url to another location" in await refusal_of(member)
     await member.stop()
     (tmp_path / "other").mkdir()
-    member.backup = (tmp_path / "other").as_uri()
+    member.settings["backup"] = (tmp_path / "other").as_uri()
     assert await (await member.start()).query(Counter.Value()) == 1
 
 
@@ -234,7 +235,7 @@ async def test_problems_of_the_backup_hold_up_neither_a_restart_nor_a_transfer(
     leader, follower, _ = await members.form(3, backup=bucket.as_uri())
 
     def problems(shipper: Shipper) -> dict[str, dict[str, object]]:
-        if shipper._group is not follower.group._running:
+        if shipper._group is not replica_of(follower.group):
             return {}
         return {
             code: dict.fromkeys(re.findall(r"{(\w+)", message + remedy), 1)
@@ -248,6 +249,6 @@ async def test_problems_of_the_backup_hold_up_neither_a_restart_nor_a_transfer(
         assert report.problems
         assert report.online
         assert _find_obstacle(report, 3, 0) is None
-    assert _is_ready(describe_to_peer(follower.group._running), 0)
+    assert _is_ready(describe_to_peer(replica_of(follower.group)), 0)
     await leader.group.transfer_leadership(follower.node.peer)
     await until(lambda: follower.group.is_leader)

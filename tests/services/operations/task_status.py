@@ -1,9 +1,9 @@
 """Posts tasks to the post office, and reads what the status says about them."""
 
 from mosaik.groups import TaskCounts
-from mosaik.services.status import build_report
 from tests.groups.upgrades.support import AnyGroup
 from tests.services.operations.post_office import Office
+from tests.support.probes import report_of
 
 
 async def post(group: AnyGroup, text: str, queue: str | None = None, after: float = 0.0) -> str:
@@ -11,10 +11,10 @@ async def post(group: AnyGroup, text: str, queue: str | None = None, after: floa
 
 
 def counts(group: AnyGroup) -> TaskCounts:
-    found = build_report(group._running).tasks
+    found = report_of(group).tasks
     assert found is not None
     return found
 
 
 def messages(group: AnyGroup) -> dict[str, str]:
-    return {each.code: each.message for each in build_report(group._running).problems}
+    return {each.code: each.message for each in report_of(group).problems}

@@ -17,14 +17,14 @@ from mosaik.machines.machine.tasks import commands
 from mosaik.replica.apply.task_reports import TaskFilter
 from mosaik.services.operations import tasks
 from mosaik.services.server import operations
-from mosaik.services.status import build_report
 from mosaik.testing import Cluster, MachineHarness
-from tests.groups.fakes import KEY, World
 from tests.groups.upgrades.support import AnyGroup, Nodes
 from tests.monitoring.metrics import registry_of
 from tests.replica.snapshots.harness import QUICK, join
 from tests.services.operations.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
 from tests.services.operations.task_status import counts, messages, post
+from tests.support.fakes import KEY, World
+from tests.support.probes import replica_of, report_of
 from tests.waiting import until
 
 
@@ -103,12 +103,12 @@ async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(nod
     BROKEN.add("bad")
     id = await post(group, "bad")
     await until(lambda: counts(group).failed)
-    late = await (await tasks._current_tasks(group._running)).cancellations(
+    late = await (await tasks._current_tasks(replica_of(group))).cancellations(
         TaskFilter(state="failed")
     )
     STUCK.add(BROKEN.pop())
     await group.tasks.retry(id=id)
-    assert await tasks._execute(group._running, late) == 0
+    assert await tasks._execute(replica_of(group), late) == 0
 
 
 @pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
@@ -146,7 +146,7 @@ async def test_cancel_and_retry_without_a_filter_are_refused_by_caller_and_membe
 
 async def test_tasks_and_timers_of_a_closed_handle_raise_group_terminated() -> None:
     async with Network("test") as network, join(network, Office(), "memory") as group:
-        other = Group[Any, Any, Any](group._running)
+        other = Group[Any, Any, Any](replica_of(group))
         calls = other.tasks.list, other.tasks.release, other.timers.list
         await other.close()
         for call in calls:
@@ -298,7 +298,7 @@ async def test_tasks_are_found_paused_retried_and_cancelled_by_function(
         assert "send is paused" in messages(group)["task_paused"]
         send = counts(group).functions[0]
         assert (send.name, send.waiting, send.failed, send.paused) == ("send", 3, 1, "operator")
-        assert sum(build_report(group._running).activity.task_durations["send"].counts) == 1
+        assert sum(report_of(group).activity.task_durations["send"].counts) == 1
         assert [await admin.tasks.retry(function=name) for name in ("sweep", "send")] == [0, 1]
         assert (
             await admin.tasks.cancel(function="send", state="failed"),

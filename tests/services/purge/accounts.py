@@ -7,6 +7,7 @@ from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, backfill, command
 from mosaik.services.operations.timers import list_sweeps
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import MARK
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -88,6 +89,6 @@ async def stop_index_build_at_mark(nodes: Nodes) -> Any:
     await group.execute(Accounts.fill())
     await nodes.stop("sqlite")
     group = await nodes.start("sqlite", machine=IndexedAccounts)
-    await until(lambda: any(each.fault for each in list_sweeps(group._running)), 60)
+    await until(lambda: any(each.fault for each in list_sweeps(replica_of(group))), 60)
     await group.execute(Accounts.erase([MARK]))
     return group

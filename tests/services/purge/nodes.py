@@ -7,8 +7,9 @@ import pytest
 
 from mosaik import Network, Operator, SnapshotPolicy
 from mosaik.config import MIN_ROW_MEMORY
-from tests.groups.fakes import KEY, fast
 from tests.services.purge.people import MARK, People
+from tests.support.fakes import KEY, fast
+from tests.support.probes import replica_of, requests_of
 
 _MODULES = {"memory": "mosaik", "sqlite": "sqlite3", "rocksdb": "rocksdict"}
 
@@ -74,10 +75,10 @@ class Nodes:
         for group in self.groups.values():
             await group.query(People.totals())
             await group.snapshot()
-            if (files := group._running.page_files) is not None and files.has_rows:
+            if (files := replica_of(group).page_files) is not None and files.has_rows:
                 await files._job
         # Without a session, so that the first command's result stays cached.
-        await first._running.requests.execute(People.erase(MARK))
+        await requests_of(first).execute(People.erase(MARK))
 
     def snapshots(self, name: str) -> list[Path]:
         return sorted((self.directory / name / "snapshots").glob("*.snap"))

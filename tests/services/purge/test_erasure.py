@@ -17,11 +17,12 @@ from mosaik.services.backup.shipping import status
 from mosaik.services.operations.timers import list_sweeps
 from mosaik.services.purge import leftovers, progress
 from mosaik.services.purge.unfinished import prepare_unfinished_work
-from tests.groups.fakes import KEY
 from tests.planting import Change, edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import People, holders
+from tests.support.fakes import KEY
+from tests.support.probes import replica_of, view_of
 from tests.waiting import until
 
 
@@ -107,7 +108,7 @@ class Scene:
         elif "correct the rows that `mosaik status` names" in obstacle:
             group = self.nodes.groups["sqlite"]
             await group.execute(Accounts.put(["twin"]))
-            await until(lambda: not list_sweeps(group._running), 60)
+            await until(lambda: not list_sweeps(replica_of(group)), 60)
         else:
             pytest.fail(f"no remedy in: {obstacle}")
 
@@ -137,7 +138,7 @@ async def member_was_removed_automatically(scene: Scene) -> None:
     await nodes.start("sqlite")
     await nodes.store_and_delete()
     await scene.stop("sqlite")
-    await until(lambda: not group._running.view.configuration.learners, 60)
+    await until(lambda: not view_of(group).configuration.learners, 60)
     for _ in range(2):  # Only the snapshots then know of the member.
         await group.execute(People.add())
         await group.snapshot()

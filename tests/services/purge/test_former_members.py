@@ -22,6 +22,7 @@ from tests.replica.snapshots.durable_counter import Durable
 from tests.replica.snapshots.harness import ONE as INCREMENT
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import MARK, holders
+from tests.support.probes import replica_of
 
 
 def member(number: int, store: int = 0, *, volatile: bool = False) -> Member:
@@ -120,8 +121,8 @@ async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
     await group.purge()
     skips(Applier.advance).plant(monkeypatch)
     await group.remove(peer)
-    assert not purger_of(group._running).state.former
-    assert (await report_purge(group._running)).outstanding == (peer.hex(),)
+    assert not purger_of(replica_of(group)).state.former
+    assert (await report_purge(replica_of(group))).outstanding == (peer.hex(),)
 
 
 @pytest.mark.slow
@@ -134,10 +135,10 @@ async def test_machine_that_resumes_without_a_replay_knows_the_former_members(no
     await group.remove(peer)
     await group.execute(INCREMENT)
     await nodes.stop("lmdb")
-    machine = group._running.machine.restarted()
+    machine = replica_of(group).machine.restarted()
     group = await nodes.start("lmdb", machine=lambda: machine)
     assert not machine.calls
-    assert [each.peer for each in purger_of(group._running).state.former] == [peer]
+    assert [each.peer for each in purger_of(replica_of(group)).state.former] == [peer]
 
 
 async def check_leave(nodes: Nodes) -> None:

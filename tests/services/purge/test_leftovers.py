@@ -13,10 +13,11 @@ from mosaik.replica.service import PlannedReopen
 from mosaik.services.purge import leftovers
 from mosaik.services.purge.member import Purger
 from mosaik.testing.faults import DiskFaults, write_faults
-from tests.groups.fakes import fast
 from tests.planting import edits
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import BACKENDS, MARK, People, holders
+from tests.support.fakes import fast
+from tests.support.probes import replica_of
 
 
 def write(path: Path) -> Path:
@@ -84,7 +85,7 @@ async def test_saved_copy_inside_the_store_is_named_once(nodes: Nodes) -> None:
 @pytest.mark.slow
 async def test_store_that_cannot_rewrite_its_files_fails_the_purge(nodes: Nodes) -> None:
     group = await nodes.start("lmdb")
-    group._running.opened.store.rewriter = None
+    replica_of(group).opened.store.rewriter = None
     (obstacle,) = (await group.purge()).obstacles
     assert "cannot erase its free space; give it a rewrite() method" in obstacle
 
@@ -128,7 +129,7 @@ async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
     """Groups that purge at the same hour reopen their stores during each other's turns."""
     pytest.importorskip("lmdb")
     group = await nodes.start("sqlite")
-    other = (await join_other(nodes, "sqlite", "lmdb"))._running
+    other = replica_of(await join_other(nodes, "sqlite", "lmdb"))
     has_searched, open_page_files = asyncio.Event(), other._open_page_files
     is_closed, find, search = asyncio.Event(), Purger._find_leftovers, leftovers._Search.unaccounted
     loop = asyncio.get_running_loop()

@@ -35,6 +35,7 @@ from mosaik.storage.snapshots import file
 from tests.planting import Change, edits, skips
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import BACKENDS, MARK, People, add_until, holders
+from tests.support.probes import counters_of, peer_of, replica_of, view_of
 from tests.waiting import until
 
 
@@ -65,11 +66,11 @@ async def test_learner_that_was_removed_before_purge_erases_value_on_return(node
     await nodes.start("sqlite")
     await nodes.store_and_delete()
     await nodes.stop("sqlite")
-    await until(lambda: not group._running.view.configuration.learners, 60)
+    await until(lambda: not view_of(group).configuration.learners, 60)
     assert (await group.purge()).outstanding
     assert holders(nodes.directory)
     await nodes.start("sqlite")
-    await until(lambda: len(purger_of(group._running).state.outcomes) == 2, 60)
+    await until(lambda: len(purger_of(replica_of(group)).state.outcomes) == 2, 60)
     assert not holders(nodes.directory)
 
 
@@ -79,11 +80,11 @@ async def test_learner_that_is_removed_before_its_turn_stays_outstanding(nodes: 
     group = await nodes.start("lmdb")
     await nodes.start("sqlite")
     await nodes.store_and_delete()
-    peer = nodes.groups["sqlite"]._running.node.peer
+    peer = peer_of(nodes.groups["sqlite"])
     await nodes.stop("sqlite")
     assert (await group.purge()).outstanding == (peer.hex(),)
     await group.remove(peer)
-    assert (await report_purge(group._running)).outstanding == (peer.hex(),)
+    assert (await report_purge(replica_of(group))).outstanding == (peer.hex(),)
     report = await group.purge()
     assert report.outstanding == (peer.hex(),)
     assert f"mosaik member forget {peer.short}" in report.obstacles[0]
@@ -168,7 +169,7 @@ async def test_purge_under_load_erases_value_and_fails_no_command(
         with pytest.raises(ResultUnavailable):
             await each.execute(People.put(MARK), idempotency_key="first")
         assert await each.query(People.totals()) == (len(results), 300)
-        assert not each._running.activity.counters.store_failures
+        assert not counters_of(each).store_failures
     assert not holders(nodes.directory)  # The repeats have not written their argument again.
 
 
@@ -177,7 +178,7 @@ async def test_purge_under_load_erases_value_and_fails_no_command(
 async def test_absent_member_purges_when_it_returns(nodes: Nodes, is_removed: bool) -> None:
     await nodes.start(*BACKENDS)
     await nodes.store_and_delete()
-    group, peer = nodes.groups["lmdb"], nodes.groups["sqlite"]._running.node.peer
+    group, peer = nodes.groups["lmdb"], peer_of(nodes.groups["sqlite"])
     await nodes.stop("sqlite")
     await group.execute(People.add())
     if is_removed:
@@ -187,7 +188,7 @@ async def test_absent_member_purges_when_it_returns(nodes: Nodes, is_removed: bo
     assert report.pauses_commands
     assert {each.split("/")[0] for each in holders(nodes.directory)} == {"sqlite"}
     returned = await nodes.start("sqlite")
-    await until(lambda: len(purger_of(group._running).state.outcomes) == 3)
+    await until(lambda: len(purger_of(replica_of(group)).state.outcomes) == 3)
     assert not holders(nodes.directory)
     assert await returned.query(People.totals()) == (1, 300)
 
@@ -207,7 +208,7 @@ async def test_corrupt_new_snapshot_deletes_nothing(
         patch.setattr(file, "rename_synced", corrupt)
         (member,) = (await group.purge()).members
     assert (member.state, nodes.snapshots("lmdb")) == ("failed", before)
-    task = purger_of(group._running)._task
+    task = purger_of(replica_of(group))._task
     assert task is not None
     await until(task.done)  # It does not poll until its next attempt.
     assert not (await group.inspect()).log.pruned_index
@@ -225,7 +226,7 @@ async def test_rewrite_without_room_is_reported_and_group_serves(
     (member,) = (await group.purge()).members
     assert "StorageFull" in member.error
     assert (await group.execute(People.add())).result == 1
-    assert not group._running.activity.counters.store_failures
+    assert not counters_of(group).store_failures
 
 
 @pytest.mark.slow
@@ -241,8 +242,10 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
     group = await nodes.start("lmdb")
     await group.execute(People.add())
     await group.purge()
-    await until(lambda: [each.error for each in purger_of(group._running).state.outcomes] == [""])
-    assert group._running.activity.counters.store_failures == 1
+    await until(
+        lambda: [each.error for each in purger_of(replica_of(group)).state.outcomes] == [""]
+    )
+    assert counters_of(group).store_failures == 1
     assert (await group.execute(People.add())).result == 2
 
 
@@ -273,7 +276,7 @@ async def test_purged_encrypted_store_restarts_without_another_turn(
     group = await nodes.start(backend, encryption_key=key)
     with pytest.raises(ResultUnavailable):
         await group.execute(People.put(MARK), idempotency_key="first")
-    task = purger_of(group._running)._task
+    task = purger_of(replica_of(group))._task
     assert task is not None
     await task
     assert nodes.snapshots(backend) == snapshots

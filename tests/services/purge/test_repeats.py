@@ -43,6 +43,7 @@ from tests.groups.simulated_calls import deafen, start
 from tests.planting import Change, edits, returns, skips
 from tests.services.purge.people import MARK
 from tests.simulation.world.node import SimNode
+from tests.support.probes import applier_of, port_of
 
 REFUSED = f"refused {MARK}"
 
@@ -119,7 +120,7 @@ def count_marked(cluster: Cluster) -> int:
 @contextmanager
 def lagging(cluster: Cluster, node: SimNode) -> Generator[None]:
     """Let a node apply nothing."""
-    applier, apply_slice = cluster.group(node)._running.host.applier, Applier._apply_slice
+    applier, apply_slice = applier_of(cluster.group(node)), Applier._apply_slice
 
     def apply_elsewhere(this: Applier, turn_start: float) -> None:
         if this is not applier:
@@ -151,8 +152,8 @@ async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
             await handle.execute(kind.add(MARK), idempotency_key="rejected")
         last = await handle.execute(kind.add("next"))
         assert last.result == (2, "next")
-        assert group._running.port.core is not None
-        entries = group._running.port.core.entries(purged, last) or ()
+        assert port_of(group).core is not None
+        entries = port_of(group).core.entries(purged, last) or ()
         assert sum(each.session.op is SessionOp.REPEAT for each in entries if each.session) == 3
         assert not any(MARK.encode() in each.payload for each in entries)
 
@@ -252,7 +253,7 @@ def test_leader_that_is_being_restored_refuses_the_commands_of_sessions(
         cluster.execute(node, Add("first"))
         cluster.run_for(1)
         skips(SnapshotManager.poll).plant(monkeypatch)
-        cluster.group(cluster.leader)._running.host.applier.is_suspended = True
+        applier_of(cluster.group(cluster.leader)).is_suspended = True
         with pytest.raises((Offline, OutcomeUnknown), match="still applying its log"):
             cluster.execute(node, Add(MARK), timeout=3)
         assert not count_marked(cluster)

@@ -24,6 +24,7 @@ from tests.planting import edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
 from tests.services.purge.nodes import Nodes
 from tests.services.purge.people import MARK, holders
+from tests.support.probes import machine_host_of, port_of, replica_of
 from tests.waiting import until
 
 
@@ -123,8 +124,8 @@ async def test_stopped_index_build_drops_its_cursor_and_then_builds_a_whole_inde
     assert "by_login is stopped; correct the rows" in obstacle
     assert not holders(nodes.directory)
     await group.execute(Accounts.put(["b", "twin"]))
-    await until(lambda: not list_sweeps(group._running), 60)
-    assert group._running.host.kind._runner.rows.collections["by_login"].count == 602
+    await until(lambda: not list_sweeps(replica_of(group)), 60)
+    assert machine_host_of(group).kind._runner.rows.collections["by_login"].count == 602
     assert (await group.purge()).is_complete
 
 
@@ -210,7 +211,7 @@ async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_fil
 ) -> None:
     group = await nodes.start("sqlite", machine=Accounts)
     await group.execute(Accounts.fill())
-    port = group._running.port
+    port = port_of(group)
 
     def while_closed(running: Any) -> None:
         monkeypatch.undo()
@@ -230,7 +231,7 @@ async def test_command_says_that_it_waits_for_a_backfill(
 ) -> None:
     group = await nodes.start("sqlite", machine=Accounts)
     await group.execute(Accounts.fill())
-    pace = group._running.host.kind._runner.pace
+    pace = machine_host_of(group).kind._runner.pace
     pace.rows = 0
     await group.execute(Accounts.expire())
     callback: Any = purge_command.callback

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from mosaik.groups import GroupReport
 from mosaik.machines import ApplyContext, Counter
 from tests.groups.counters import CounterGroup, join, settle
-from tests.groups.fakes import FakeNode, FakeStore, World, fast
+from tests.support.fakes import FakeNode, FakeStore, World, fast
 
 SECRET = "hunter2"
 Replica = tuple[FakeNode, FakeStore, CounterGroup]

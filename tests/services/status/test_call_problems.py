@@ -22,7 +22,8 @@ from mosaik.state_machine.protocol.call_health import REPORT_SECONDS
 from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.client.member import member
 from tests.groups.counters import close_all, settle
-from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.probes import counters_of, machine_host_of, peer_of, port_of, replica_of
 from tests.waiting import until
 
 SECRET = "hunter2"
@@ -112,7 +113,7 @@ class Meter(Machine, name="meter"):
 
 
 def limit_of(group: Any) -> float:
-    return max(float(group._running.settings.election_timeout) / 4, 0.1)
+    return max(float(replica_of(group).settings.election_timeout) / 4, 0.1)
 
 
 async def calls_of(group: Any) -> list[tuple[str, str, str]]:
@@ -144,14 +145,14 @@ async def test_every_member_names_calls_of_any_member_for_a_while_and_stays_fit(
         failing, near = report.problems
         assert (failing.code, near.code) == ("call_failing", "call_near_limit")
         assert "command `check` keeps failing, lately with KeyError" in failing.message
-        assert leader._running.node.peer.short in failing.message
+        assert peer_of(leader).short in failing.message
         assert "query `total` has used 70% of the time limit" in near.message
-        assert follower._running.node.peer.short in near.message
+        assert peer_of(follower).short in near.message
         assert SECRET.encode() not in msgspec.json.encode(report)
         assert _find_obstacle(report, 3, 0) is None
-        assert _is_ready(describe_to_peer(group._running), 0)
+        assert _is_ready(describe_to_peer(replica_of(group)), 0)
     for group in groups:
-        group._running.port.call_health._clock = lambda: loop_time() + REPORT_SECONDS
+        port_of(group).call_health._clock = lambda: loop_time() + REPORT_SECONDS
     assert (await leader.inspect()).problems == ()
     await close_all(groups)
 
@@ -189,11 +190,11 @@ async def test_slow_command_of_a_timer_and_slow_backfill_are_reported_by_their_o
         await node.group.execute(Meter.fill(0, 1))
         for key in range(3):
             await node.group.execute(Meter.work_later(str(key), seconds))
-        health = node.group._running.port.call_health
+        health = port_of(node.group).call_health
         await until(health.reports)
         for _ in range(3):
             await node.group.execute(Meter.start(seconds))
-            await until(lambda: not node.group._running.host.leader.sweeps())
+            await until(lambda: not machine_host_of(node.group).leader.sweeps())
         assert {*await calls_of(node.group)} == {
             ("command", "work", "time"),
             ("backfill", "visit", "time"),
@@ -273,7 +274,7 @@ def packs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def outcomes(group: Any) -> tuple[int, int, int]:
-    counters = group._running.activity.counters
+    counters = counters_of(group)
     return counters.proposals_applied, counters.proposals_refused, counters.proposals_repeated
 
 
@@ -294,7 +295,7 @@ async def test_slow_rows_of_an_import_are_reported() -> None:
     async with member(Meter()) as node:
         await node.group.execute_each([Meter.work(0.6 * limit_of(node.group))] * 3)
         assert await calls_of(node.group) == [("command", "work", "time")]
-        assert node.group._running.activity.commands.by_name["@pack"]["succeeded"]
+        assert replica_of(node.group).activity.commands.by_name["@pack"]["succeeded"]
 
 
 @pytest.mark.usefixtures("packs")
@@ -308,6 +309,6 @@ async def test_import_counts_only_the_rows_that_took_effect_as_applied(
         with pytest.raises(ImportStopped):
             await caller.execute_each([Meter.check("yes")] * good + [Meter.check("no")])
         assert outcomes(node.group) == (good, 1, 0)
-        counts = node.group._running.activity.commands.by_name
+        counts = replica_of(node.group).activity.commands.by_name
         assert counts["check"] == {"succeeded": good, "rejected": 1, "failed": 0}
         assert bool(counts["@pack"]["succeeded"]) == bool(good)

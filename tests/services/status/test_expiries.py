@@ -13,9 +13,9 @@ from mosaik.machines import NoOp
 from mosaik.monitoring.metrics import _time_left
 from mosaik.replica.telemetry.expiries import Expiries
 from mosaik.services.server.operations import _require_quorum
-from mosaik.services.status import build_report
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
-from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.probes import mesh_of, replica_of, report_of
 from tests.waiting import until
 
 ISSUER = Es256SigningKey.random()
@@ -46,9 +46,7 @@ async def test_ticket_is_announced_and_then_named_as_the_only_cause(
         ]
 
         def remedies(number: int) -> dict[str, str]:
-            return {
-                each.code: each.remedy for each in build_report(groups[number]._running).problems
-            }
+            return {each.code: each.remedy for each in report_of(groups[number]).problems}
 
         for group in groups:
             await group.when().voter()
@@ -56,10 +54,10 @@ async def test_ticket_is_announced_and_then_named_as_the_only_cause(
         wall_clock, skipped = time.time, 810
         stack.enter_context(patch.object(time, "time", lambda: wall_clock() + skipped))
         await until(lambda: "ticket_expiring" in remedies(0) and "ticket_expiring" in remedies(2))
-        assert 0 < _time_left(build_report(groups[0]._running), "ticket") < 200
+        assert 0 < _time_left(report_of(groups[0]), "ticket") < 200
         skipped += 200
         for group in groups:
-            group._running.mesh.reconcile()
+            mesh_of(group).reconcile()
         await until(lambda: "no_quorum" in remedies(0) and not len(groups[2].bonds()))
         assert "mosaik recover" in remedies(2)["no_quorum"], "the others may be down"
         monkeypatch.setattr(nodes[2], "neighbours", lambda: [each.peer for each in nodes[:2]])
@@ -69,10 +67,10 @@ async def test_ticket_is_announced_and_then_named_as_the_only_cause(
             assert "member_unreachable" not in found
             assert found["no_quorum"] == "Renew the expired tickets."
             with pytest.raises(Offline, match="Renew the expired tickets of"):
-                _require_quorum(groups[number]._running)
+                _require_quorum(replica_of(groups[number]))
         for group in groups[:2]:
             await group.when().quorum_lost()
-            events = build_report(group._running).events
+            events = report_of(group).events
             lost = [each.message for each in events if each.message.startswith("quorum lost")]
             assert "Renew the expired tickets of" in lost[-1]
             assert "recover" not in lost[-1]

@@ -22,13 +22,13 @@ from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
-from mosaik.services.status import build_report
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
 from tests.client.member import KEY, member
 from tests.etcd.support import connect, members
-from tests.groups.fakes import World
 from tests.groups.upgrades.support import AnyGroup, Nodes
 from tests.monitoring.metrics import registry_of
+from tests.support.fakes import World
+from tests.support.probes import applier_of, replica_of, report_of
 from tests.waiting import until
 
 
@@ -67,12 +67,12 @@ class Reminders(Machine, name="reminders", version=3):
 
 
 def usage(group: AnyGroup, name: str) -> tuple[int, int]:
-    (found,) = (each for each in build_report(group._running).limits if each.name == name)
+    (found,) = (each for each in report_of(group).limits if each.name == name)
     return found.used, found.limit
 
 
 def warned(group: AnyGroup) -> str:
-    found = build_report(group._running).problems
+    found = report_of(group).problems
     return " ".join(each.message for each in found if each.code == "limit_nearly_reached")
 
 
@@ -104,7 +104,7 @@ async def test_report_measures_backfills_schema_versions_and_revocations() -> No
             "app", bootstrap=network.addresses, key=KEY, transport=hub.bind
         ) as operator:
             await operator.revoke("web")
-        spec = machine_spec_codec.encode(group._running.host.applier.machine_spec)
+        spec = machine_spec_codec.encode(applier_of(group).machine_spec)
         names = "backfills", "schema_bytes", "machine_versions", "revoked_names"
         assert [usage(group, name)[0] for name in names] == [1, len(spec), 3, 1]
 
@@ -177,7 +177,9 @@ async def test_report_measures_the_etcd_port(tmp_path: Path) -> None:
 
 async def test_limit_of_another_member_is_named_and_holds_up_no_restart(nodes: Nodes) -> None:
     one, two = await nodes.form(Counter(), Counter())
-    two.group._running.state.node_limits.sources["test"] = lambda: [LimitReport("clients", 9, 10)]
+    replica_of(two.group).state.node_limits.sources["test"] = lambda: [
+        LimitReport("clients", 9, 10)
+    ]
     async with asyncio.timeout(20):
         while not (found := (await one.group.inspect()).problems):
             await asyncio.sleep(0.1)

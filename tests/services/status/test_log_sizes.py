@@ -9,6 +9,7 @@ from mosaik.cli.output import format_members
 from mosaik.services.status.resources import ResourceWatch
 from tests.storage.adapter.stores import DictStore
 from tests.support.members import Members
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -25,7 +26,7 @@ class Sized(DictStore):
 
 @asynccontextmanager
 async def watching(members: Members) -> AsyncGenerator[None]:
-    watch = ResourceWatch([each.group._running for each in members])
+    watch = ResourceWatch([replica_of(each.group) for each in members])
     watch.start()
     try:
         yield

@@ -20,10 +20,11 @@ from mosaik.services.leadership import _is_ready
 from mosaik.services.status import resources
 from mosaik.services.status.build import describe_to_peer
 from tests.groups.counters import close_all
-from tests.groups.fakes import World
 from tests.monitoring.endpoint import Vault
 from tests.replica.snapshots.harness import QUICK, join, running
 from tests.services.status.reports import codes, report_with, three
+from tests.support.fakes import World
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 MIB = 1 << 20
@@ -48,7 +49,7 @@ def use_volume(monkeypatch: pytest.MonkeyPatch, volume: Volume) -> None:
 
 
 def measured(group: Group[Any, Any, Any]) -> dict[str, ResourceReport]:
-    return {each.kind: each for each in group._running.state.resources()}
+    return {each.kind: each for each in replica_of(group).state.resources()}
 
 
 @pytest.mark.slow_variants
@@ -194,13 +195,13 @@ async def test_volume_that_hangs_stops_neither_the_group_nor_the_watch_of_memory
 async def test_shortage_of_another_member_is_reported_but_holds_up_no_restart(world: World) -> None:
     (_, _, leader), (node, _, short), _ = replicas = await three(world)
     low = ResourceReport(kind="memory", name="machine", size=9, available=1, is_low=True)
-    short._running.state.resources = lambda: (low,)
+    replica_of(short).state.resources = lambda: (low,)
     report = await report_with(leader, codes)
     assert [(each.code, each.peer) for each in report.problems] == [
         ("member_resources_low", node.peer.hex())
     ]
     assert _find_obstacle(report, 3, 0) is None
-    assert _is_ready(describe_to_peer(short._running), 0), "leaders are still spread"
+    assert _is_ready(describe_to_peer(replica_of(short)), 0), "leaders are still spread"
     await close_all([group for _, _, group in replicas])
 
 

@@ -17,8 +17,9 @@ from mosaik.replica import state
 from mosaik.replica.bonds import statuses
 from mosaik.replica.telemetry.activity import MAX_EVENTS, Activity
 from tests.groups.counters import close_all, join
-from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.services.status.reports import SECRET, Broken, codes, report_with, three
+from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.probes import mesh_of, replica_of
 
 ONE = Counter.Increment(1)
 
@@ -102,7 +103,7 @@ def test_commit_history_returns_only_an_index_that_is_old_enough(
 
 async def test_outdated_code_shows_on_the_leader_and_holds_up_no_deploy(world: World) -> None:
     (_, _, leader), (node, _, outdated), (_, _, other) = await three(world)
-    outdated._running.state.has_outdated_code = True
+    replica_of(outdated).state.has_outdated_code = True
     report = await report_with(leader, lambda each: codes(each) == ["code_changed"])
     assert node.peer.short in report.problems[0].message
     assert _find_obstacle(report, voters=3, target=0) is None
@@ -150,13 +151,11 @@ async def test_silent_member_delays_one_call_and_becomes_unreachable(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (_, _, leader), (node, _, silent), (_, _, other) = await three(world)
-    silent._running.mesh.statuses.describe = None
+    mesh_of(silent).statuses.describe = None
     monkeypatch.setattr(statuses, "REPLY_TIMEOUT", 0.05)
     await leader.inspect()
-    exchange = leader._running.mesh.statuses._exchanges[node.peer]
-    await report_with(
-        leader, lambda _: exchange.answered not in leader._running.mesh.statuses.ask()
-    )
+    exchange = mesh_of(leader).statuses._exchanges[node.peer]
+    await report_with(leader, lambda _: exchange.answered not in mesh_of(leader).statuses.ask())
     exchange.asked_at -= 60
     assert node.peer.hex() in [each.peer for each in (await leader.inspect()).problems]
     await close_all([leader, silent, other])

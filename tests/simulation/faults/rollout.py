@@ -29,6 +29,7 @@ from tests.simulation.checks.versions import NEWEST_VERSION, newest_spec, releas
 from tests.simulation.faults.injector import FaultInjector
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
+from tests.support.probes import applier_of
 
 __all__ = ["Rollout"]
 
@@ -208,5 +209,5 @@ def _is_settled(node: SimNode) -> bool:
 def _has_reached(node: SimNode, release: Release) -> bool:
     if node.group is None or node.group.machine_version != release.version:
         return False
-    spec = node.group._running.host.applier.machine_spec  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+    spec = applier_of(node.group).machine_spec  # pyright: ignore[reportPrivateUsage]  # no public equivalent
     return node.running_release == release and release_of(spec).covers(release)

@@ -54,6 +54,7 @@ from tests.simulation.world.box_office import BoxOffice, office_of
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
+from tests.support.probes import machine_host_of
 
 __all__ = ["OfficeWorkload"]
 
@@ -173,7 +174,7 @@ class OfficeWorkload:
     def _code(self, handle: _Handle) -> type[BoxOffice]:
         if isinstance(handle, Client):
             return office_of(self._world.client_processes[0].release)
-        machine = handle._running.host.machine
+        machine = machine_host_of(handle).machine
         assert isinstance(machine, BoxOffice)
         return type(machine)
 
@@ -397,7 +398,7 @@ class OfficeWorkload:
 
     async def _retry_failed_tasks(self, group: _Member) -> None:
         """Do what ``mosaik task retry --failed`` does, and resume a function that crashes have paused."""
-        runner = runner_of(group._running.host.machine)
+        runner = runner_of(machine_host_of(group).machine)
         assert runner is not None
         if failed := [each.id for each in TaskStore(runner.rows).failed()]:
             await group._requests.execute(RetryTasks(failed))

@@ -45,6 +45,7 @@ from tests.simulation.world.snapshots import SimSnapshotStore
 from tests.simulation.world.store import SimStore
 from tests.simulation.world.witness_files import SimWitnessFiles
 from tests.simulation.world.writer import SimWorker
+from tests.support.probes import applier_of, driver_of, replica_of
 
 __all__ = ["GROUP_KEY", "NETWORK_ID", "NodeListener", "SimNode"]
 
@@ -266,7 +267,7 @@ class SimNode(MonitoredNode):
     @property
     def is_quiescent(self) -> bool:
         """Whether the running replica has stopped its timers."""
-        return self.group is not None and self.group._running._driver._quiescence.is_quiescent  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+        return self.group is not None and driver_of(self.group)._quiescence.is_quiescent  # pyright: ignore[reportPrivateUsage]  # no public equivalent
 
     @property
     def configuration(self) -> Configuration:
@@ -278,7 +279,7 @@ class SimNode(MonitoredNode):
     def applied_index(self) -> int:
         """The index of the last entry that the running replica has applied."""
         assert self.group is not None
-        return self.group._running.host.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
+        return applier_of(self.group).applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
 
     @property
     def running_release(self) -> Release:
@@ -295,7 +296,7 @@ class SimNode(MonitoredNode):
         machine, group = self.machine, self.group
         if machine is None or group is None or not self.cluster_id:
             return
-        if not group._running.host.applier.is_suspended:  # pyright: ignore[reportPrivateUsage]  # no public equivalent
+        if not applier_of(group).is_suspended:  # pyright: ignore[reportPrivateUsage]  # no public equivalent
             state = MachineState(
                 node=self.name,
                 cluster_id=self.cluster_id,
@@ -376,7 +377,7 @@ class SimNode(MonitoredNode):
             .join()
         )
         # An application sees a termination on its next call. The simulator must see it immediately.
-        group._running.task.add_done_callback(partial(self._on_terminated, loop))  # pyright: ignore[reportPrivateUsage]
+        replica_of(group).task.add_done_callback(partial(self._on_terminated, loop))  # pyright: ignore[reportPrivateUsage]
         await self._listener.on_joined(self, group)
 
     async def _join_first_group(self, groups: Groups) -> None:
@@ -443,7 +444,7 @@ class SimNode(MonitoredNode):
             return
         self.terminated = True
         assert self.group is not None
-        cause = self.group._running.terminated().__cause__  # pyright: ignore[reportPrivateUsage]  # as above
+        cause = replica_of(self.group).terminated().__cause__  # pyright: ignore[reportPrivateUsage]  # as above
         context = self._context
         reason = "on request" if cause is None else type(cause).__name__
         context.trace(f"{self.name}: group terminated: {reason}")

@@ -21,6 +21,7 @@ from mosaik.machines import Counter
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.state_machine.protocol.error_site import MAX_FRAMES_BYTES, format_frames, is_unexpected
 from tests.client.member import KEY, Member, member
+from tests.support.probes import peer_of
 
 OPS = KEY.issue("ops", role="operator")
 
@@ -92,7 +93,7 @@ async def test_client_gets_frames_only_with_the_group_key(has_key: bool) -> None
         ]
         for error in [*batch.results, *await asyncio.gather(*map(error_of, calls))]:
             cause = cause_of(error)
-            assert cause.node.startswith(node.group._running.node.peer.short)
+            assert cause.node.startswith(peer_of(node.group).short)
             assert cause.index
             assert ("test_error_site.py" in f"{cause} {error} {vars(error)}") == has_key
 

@@ -21,9 +21,9 @@ from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.storage import Batch, Storage, open_storage
 from mosaik.storage.engine import Decoders
-from tests.groups.fakes import fast
 from tests.storage.adapter.stores import DictStore
 from tests.storage.support import PEER, identity
+from tests.support.fakes import fast
 
 
 class Transfer(msgspec.Struct, frozen=True):

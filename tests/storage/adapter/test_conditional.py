@@ -27,6 +27,7 @@ from tests.planting import Change, edits, replaces, skips
 from tests.storage.adapter.conditional_stores import Conditional
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.support.members import Members
+from tests.support.probes import replica_of
 
 
 class Client(Conditional):
@@ -266,7 +267,7 @@ async def test_member_fences_before_it_serves(members: Members, tmp_path: Path) 
     member = await members.add(storage=client, consensus={"bootstrap_expect": 2})
     for _ in range(2):  # Alone, it has nothing else to write after its first start.
         client.batches.clear()
-        await member.join()._running.has_opened.wait()
+        await replica_of(member.join()).has_opened.wait()
         await member.stop()
     assert [(each.delete, each.entries) for each in client.batches] == [([], [])]
 

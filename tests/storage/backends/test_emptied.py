@@ -14,6 +14,7 @@ from tests.planting import edits, skips
 from tests.storage.stores import require
 from tests.storage.support import PEER, entries, identity
 from tests.support.members import Members
+from tests.support.probes import counters_of
 from tests.waiting import until
 
 PATTERNS = {"sqlite": "*-wal", "rocksdb": "rocksdb/*.log"}
@@ -83,7 +84,7 @@ async def test_sqlite_follower_with_an_emptied_wal_catches_up(members: Members) 
     await until(lambda: follower.group.applied == leader.group.applied)
     os.truncate(follower.directory / "sqlite.db-wal", 0)
     await leader.group.execute(Counter.Increment(1))
-    await until(lambda: follower.group._running.activity.counters.store_failures > 0, 30)
+    await until(lambda: counters_of(follower.group).store_failures > 0, 30)
     await leader.group.execute(Counter.Increment(1))
     await until(lambda: follower.group.applied == leader.group.applied, 30)
 

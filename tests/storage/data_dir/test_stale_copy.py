@@ -19,6 +19,7 @@ from mosaik.storage.data_dir.store_check import StoreCheck
 from tests.planting import skips
 from tests.storage.stores import url_of
 from tests.support.members import Member, Members
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -46,14 +47,14 @@ async def test_unused_store_is_refused_after_one_acknowledgement(
             shutil.copy(path, follower.directory / "copy")
     else:
         await run_in_thread(copy_store, "sqlite", copy, data_dir=follower.directory)
-    follower.storage, stale = ("sqlite", copy) if used == "source" else (copy, "sqlite")
+    follower.settings["storage"], stale = ("sqlite", copy) if used == "source" else (copy, "sqlite")
     await follower.start()
     await leader.group.execute(Counter.Increment(1))
     await follower.stop()
     await leader.stop()
 
-    follower.storage = stale
-    running = follower.join()._running
+    follower.settings["storage"] = stale
+    running = replica_of(follower.join())
     await until(lambda: running.has_ended or running.has_opened.is_set())
     assert ("older copy" in str(running.cause)) == (bug is None)
 
@@ -62,7 +63,7 @@ async def test_write_that_cannot_be_recorded_is_not_acknowledged(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, follower, copy = await stopped_follower(members)
-    follower.storage = copy
+    follower.settings["storage"] = copy
     await run_in_thread(copy_store, "sqlite", copy, data_dir=follower.directory)
     await follower.start()
     with monkeypatch.context() as patch:
@@ -88,7 +89,7 @@ async def test_unused_vote_is_spent_only_if_log_was_copied(
             copy_store("sqlite", copy, data_dir=follower.directory)
 
     await run_in_thread(prepare)
-    running = follower.join()._running
+    running = replica_of(follower.join())
     await running.has_opened.wait()
     assert running.opened is not None
     assert (running.opened.recovered.hard_state.voted_for is not None) == is_copied

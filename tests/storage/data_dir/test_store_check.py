@@ -32,6 +32,7 @@ from tests.platforms import needs_posix
 from tests.storage.adapter.stores import AdaptedLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -401,7 +402,7 @@ def test_log_is_not_used_before_its_entry_is_durable(
 
     async def keep_trying() -> None:
         async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
-            running = group._running
+            running = replica_of(group)
             await until(lambda: running.activity.counters.store_failures > 1 or bool(running.view))
             assert running.view is None
             assert running.store_error == StorageFull.__name__

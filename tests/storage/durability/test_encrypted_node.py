@@ -35,10 +35,10 @@ from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.encryption import using_keys
 from mosaik.storage import Batch, open_storage
 from mosaik.storage.backup.checked import check_backup
-from tests.groups.fakes import KEY as GROUP_KEY
-from tests.groups.fakes import fast
 from tests.storage.snapshots.s3_server import s3_url, serve_s3
 from tests.storage.stores import require
+from tests.support.fakes import KEY as GROUP_KEY
+from tests.support.fakes import fast
 
 if TYPE_CHECKING:
     from tests.storage.backends.sql.servers import ServerUnderTest

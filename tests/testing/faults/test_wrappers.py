@@ -41,9 +41,9 @@ from mosaik.testing.storage import (
 )
 from mosaik.testing.storage.registry import Guarantee
 from tests.groups.counters import close_all, settle
-from tests.groups.fakes import KEY, World, fast
 from tests.replica.log.real_stores import join
 from tests.storage.support import PEER, entries, identity
+from tests.support.fakes import KEY, World, fast
 
 
 class Opener:

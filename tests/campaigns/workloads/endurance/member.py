@@ -43,6 +43,7 @@ from tests.campaigns.witness_files import share_witness_files
 from tests.campaigns.workloads.endurance.machines import Ledger, store
 from tests.campaigns.workloads.endurance.rows import summarize
 from tests.campaigns.workloads.endurance.usage import resident_memory
+from tests.support.probes import counters_of
 
 __all__ = ["LEDGER", "Listener", "Tick", "fail_on_unhandled_error"]
 
@@ -130,7 +131,7 @@ async def _report_progress(
         with suppress(QueryOffline):
             books += await ledger.query(Ledger.books(), Consistency.WEAK)
         heard = {producer: tick.sent_at for producer, tick in listener.newest.items()}
-        witnessed = keys._running.activity.counters.queries_witnessed
+        witnessed = counters_of(keys).queries_witnessed
         report("progress", books=books, heard=heard, counts=listener.counts, witnessed=witnessed)
         await asyncio.sleep(0.5)
         report("memory", mib=resident_memory(os.getpid()))

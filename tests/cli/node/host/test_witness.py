@@ -13,6 +13,7 @@ from mosaik.config import Config
 from mosaik.machines import Counter
 from tests.cli.node.host.supervised import TIMEOUT, Host, host
 from tests.platforms import needs_linux
+from tests.support.probes import counters_of
 from tests.waiting import until
 
 __all__ = ["host"]
@@ -62,7 +63,7 @@ async def test_worker_has_a_witness_before_and_after_a_deploy(host: Host, tmp_pa
             return await asyncio.to_thread(host.ask, expression)
 
         async def read_until_witnessed() -> None:
-            counters = leader._running.activity.counters
+            counters = counters_of(leader)
             before = counters.queries_witnessed
             async with asyncio.timeout(TIMEOUT):
                 while counters.queries_witnessed == before:

@@ -12,6 +12,7 @@ from tests.coordination.cluster import Cluster
 from tests.groups.upgrades.chains.application import Application
 from tests.simulation.checks.release import Release
 from tests.simulation.world.node import SimNode
+from tests.support.probes import machine_host_of, replica_of
 
 
 class Member(SimNode):
@@ -28,7 +29,7 @@ class Member(SimNode):
     @property
     def proposal(self) -> object:
         """The last record that the process has proposed as a leader, or None."""
-        return self.group and self.group._running.host.activation._proposal
+        return self.group and machine_host_of(self.group).activation._proposal
 
     def start(self) -> None:
         self.failure = None
@@ -47,7 +48,7 @@ class Member(SimNode):
     def _on_terminated(self, loop: Any, _: object) -> None:
         if self.loop is loop and self.group is not None:
             self.terminated = True
-            self.failure = self.group._running.terminated().__cause__
+            self.failure = replica_of(self.group).terminated().__cause__
 
 
 class OldClient(ClientProcess):

@@ -10,8 +10,8 @@ import pytest
 from mosaik import Machine, command
 from mosaik.machines.machine.replication.leader import owner, tip
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
-from tests.groups.fakes import FakeStore
 from tests.replica.snapshots.harness import running
+from tests.support.fakes import FakeStore
 
 
 @pytest.mark.parametrize(("seconds", "steps"), [(0.02, 2), (0.4, 1)])

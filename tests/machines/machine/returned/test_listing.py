@@ -15,9 +15,9 @@ from mosaik.machines.machine.returned.classes import ReturnedClasses
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error
 from tests.client.member import member
-from tests.groups.fakes import KEY
 from tests.machines.machine.returned.shop import names_of, shop
 from tests.planting import edits, returns
+from tests.support.fakes import KEY
 from tests.support.members import Members
 
 MORE = (

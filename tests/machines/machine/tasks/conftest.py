@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.groups.fakes import World
 from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.support import SCRIPT
+from tests.support.fakes import World
 
 
 @pytest.fixture(autouse=True)

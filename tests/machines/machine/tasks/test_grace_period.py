@@ -15,6 +15,7 @@ from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.bank import FAULTS, Bank
 from tests.machines.machine.tasks.support import SCRIPT, Office
 from tests.planting import Change, edits, returns
+from tests.support.probes import machine_host_of, port_of, replica_of
 from tests.waiting import until
 
 Move = Callable[[list[Node]], Awaitable[object]]
@@ -22,7 +23,7 @@ Move = Callable[[list[Node]], Awaitable[object]]
 
 async def slow_body(run: TaskRun) -> Any:
     """Outlast the beginning of the wait for it, however late that comes."""
-    worker = run.group._running.host.leader.task_runner
+    worker = machine_host_of(run.group).leader.task_runner
     assert isinstance(worker, TaskWorker)
     await until(lambda: run.attempt > 1 or worker._holds or worker._is_closing, 60)
     await asyncio.sleep(3)
@@ -109,7 +110,7 @@ async def spreading_spares_a_task(nodes: Nodes, moment: str, patch: pytest.Monke
     """Begin a task at a moment of a move. The leader must stay until the task has ended."""
     await nodes.form(Office(), Office(), Office(), task_grace_period=0.2)
     leader, target, _ = await nodes.by_role()
-    running, mover = leader.group._running, leadership.LeaderMover(list)
+    running, mover = replica_of(leader.group), leadership.LeaderMover(list)
     worker: Any = running.host.leader.task_runner
     may_end = asyncio.Event()
 
@@ -176,7 +177,7 @@ async def test_stop_of_all_hands_over_a_task_that_outlasts_the_period(nodes: Nod
 async def test_resigning_leader_and_spare_follower_do_not_wait(nodes: Nodes) -> None:
     leader, _, spare = await start_slow_task(nodes)
     await spare.group.close()
-    leader.group._running.port.resign()
+    port_of(leader.group).resign()
     await until(lambda: len(SCRIPT.runs) == 2)
     assert SCRIPT.labels == ["slow", "slow"]
 
@@ -188,7 +189,7 @@ async def test_rejection_during_the_wait_is_final(nodes: Nodes) -> None:
         raise Rejected("no")
 
     (node,) = await nodes.form(Office(), task_grace_period=60)
-    worker: Any = node.group._running.host.leader.task_runner
+    worker: Any = machine_host_of(node.group).leader.task_runner
     SCRIPT.bodies["a"] = reject_later
     await node.group.execute(Office.add("a"))
     await until(lambda: SCRIPT.runs)

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from mosaik import TaskRun, command
-from tests.groups.fakes import World
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.support.fakes import World
 from tests.waiting import until
 
 

@@ -18,6 +18,7 @@ from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office
 from tests.planting import edits
+from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
 
 #: No test outlasts it, so none passes if a purge waits for the task that has called it.
@@ -166,7 +167,7 @@ async def runs_during_long_turn(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -
     leader, *_ = await form(nodes, 3)
     turns, proceed = Turns(monkeypatch), asyncio.Event()
     may_claim = Purger._may_claim
-    worker: Any = leader.group._running.host.leader.task_runner
+    worker: Any = machine_host_of(leader.group).leader.task_runner
 
     async def body(run: TaskRun) -> Any:
         await proceed.wait()
@@ -192,7 +193,7 @@ async def runs_during_long_turn(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -
     await until(lambda: turns.waiting == [leader.peer])
     await leader.group.execute(Office.add("other"))
     await finished(leader, "other")
-    log_time = leader.group._running.log_time
+    log_time = replica_of(leader.group).log_time
     expired_ms = log_time() + 3000
     await asyncio.sleep(6)
     await until(lambda: log_time() > expired_ms, 60)
@@ -288,7 +289,7 @@ async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(node
     async def body(run: TaskRun) -> Any:
         if run.attempt == 1:
             await run.group.transfer_leadership()
-            run.group._running.request_stop()
+            replica_of(run.group).request_stop()
             await asyncio.Event().wait()
         return Office.done("again")
 

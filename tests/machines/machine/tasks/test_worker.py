@@ -15,10 +15,11 @@ from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from mosaik.replica.bonds.quiescence import Quiescence
-from tests.groups.fakes import World
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, refuse
 from tests.planting import Change, edits, returns, skips
+from tests.support.fakes import World
+from tests.support.probes import driver_of, machine_host_of
 from tests.waiting import leave_time, until
 
 Scenario = Callable[[World, Nodes], Awaitable[None]]
@@ -238,7 +239,7 @@ async def test_new_task_waits_for_every_member(nodes: Nodes) -> None:
     await nodes[1].restart(Ticking())
     await nodes[2].group.close()
     waiting = group.execute(Office.add("a"))
-    leaders = [node.group._running.host.deferrals for node in nodes[:2]]
+    leaders = [machine_host_of(node.group).deferrals for node in nodes[:2]]
     await until(lambda: any("enqueues the task job" in each.reason for each in leaders))
     assert not tasks_of(nodes[0])
     nodes[2].start(Ticking())
@@ -272,6 +273,6 @@ async def test_group_is_quiescent_until_a_task_is_due(
     returns(Quiescence._is_worthwhile, True).plant(monkeypatch)  # as with several groups
     leader, *_ = await form_three(nodes)
     index = await leader.group.execute(Office.add("a", after=8))
-    await until(lambda: leader.group._running._driver._quiescence.is_quiescent)
+    await until(lambda: driver_of(leader.group)._quiescence.is_quiescent)
     assert leader.group.applied == index
     await until(lambda: leader.machine.finished)

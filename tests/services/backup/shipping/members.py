@@ -18,7 +18,8 @@ from mosaik.services.backup.bucket.coverage import Coverage, path_from
 from mosaik.services.backup.bucket.names import BackupObject, parse_name
 from mosaik.services.backup.service import shipper_of
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from tests.groups.fakes import KEY, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.probes import replica_of, view_of
 from tests.waiting import until
 
 AnyGroup = Group[Any, Any, Any]
@@ -157,11 +158,11 @@ async def snapshot_all(groups: list[AnyGroup], index: int) -> None:
 
 
 def pruned(group: AnyGroup) -> int:
-    view = group._running.view
+    view = view_of(group)
     return view.pruned_index if view else 0
 
 
 def problems(group: AnyGroup) -> set[str]:
-    shipper = shipper_of(group._running)
+    shipper = shipper_of(replica_of(group))
     assert shipper is not None
     return {*shipper.problems()}

@@ -13,6 +13,7 @@ from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.server.operations import GetStatus
 from mosaik.services.status.build import describe_to_peer
 from tests.services.backup.shipping.members import Members, add
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -26,14 +27,14 @@ async def test_offset_is_reported_and_recorded(
     with monkeypatch.context() as patch:
         patch.setattr(time, "time_ns", lambda: clock() - seconds * 10**9)
         await members.shipped(last := await add(group))
-        report = await GetStatus(knows_notices=True).run(group._running)
+        report = await GetStatus(knows_notices=True).run(replica_of(group))
         assert [(it.code, words in it.message) for it in report.problems] == [
             ("log_time_offset", True)
         ]
         assert _find_obstacle(report, 1, 0) is None
         # Neither an operator nor a member of 0.13 would know the code.
-        assert (await GetStatus().run(group._running)).problems == ()
-        assert describe_to_peer(group._running).problems == ()
+        assert (await GetStatus().run(replica_of(group))).problems == ()
+        assert describe_to_peer(replica_of(group)).problems == ()
         offsets = [await bucket.read_clock_offset(members.coverage().runs[-1])]
         members.objects.clear()
         await until(members.stored)

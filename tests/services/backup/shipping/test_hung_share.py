@@ -13,8 +13,8 @@ from mosaik._util.threads import LastingExecutor
 from mosaik.machines import Counter
 from mosaik.services.backup.shipping import shipper
 from mosaik.storage.snapshots import file
-from tests.groups.fakes import fast
 from tests.planting import edits
+from tests.support.fakes import fast
 from tests.waiting import until
 
 

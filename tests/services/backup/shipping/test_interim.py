@@ -25,6 +25,7 @@ from tests.services.backup.shipping.members import (
     problems,
     snapshot_all,
 )
+from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
 CHAIN = Chain("a" * 16, "f" * 16, "b" * 16, "")
@@ -131,7 +132,7 @@ async def test_plain_interval_of_a_machine_is_the_size_of_its_state(members: Mem
     group = await members.join(machine=Note)
     await group.execute(Note.write(100_000))
     await group.snapshot()
-    shipper = shipper_of(group._running)
+    shipper = shipper_of(replica_of(group))
     assert shipper is not None
     assert shipper._source is not None
     assert shipper._source.facts().plain_interval == pytest.approx(100_000, rel=0.1)

@@ -4,12 +4,13 @@ from mosaik.cli.cluster import purge, status
 from mosaik.monitoring.metrics import _backup_gauges
 from mosaik.services.backup.service import shipper_of
 from tests.services.backup.shipping.members import URL, Members
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
 async def test_status_and_metrics_show_the_recovery_point(members: Members) -> None:
     (group,) = await members.start()
-    shipper = shipper_of(group._running)
+    shipper = shipper_of(replica_of(group))
     assert shipper is not None
     await until(lambda: shipper.report().recovery_index)
     report = await group.inspect()

@@ -8,6 +8,7 @@ from mosaik.errors import SnapshotUnavailable
 from mosaik.services.backup.shipping.schedule import find_expired
 from tests.planting import edits
 from tests.services.backup.shipping.members import Members, add, problems, snapshot_all
+from tests.support.probes import snapshots_of
 from tests.waiting import leave_time, until
 
 
@@ -70,7 +71,7 @@ async def test_prune_during_the_upload_of_a_base_is_not_called_corruption(
     last = await add(group)
     await until(lambda: link.puts)
     await group.snapshot()
-    assert await group._running.snapshots.prune_to_recorded(force=True)
+    assert await snapshots_of(group).prune_to_recorded(force=True)
     link.may_put.set()
     await members.shipped(last)
     assert "was pruned before it could be shipped" in caplog.text

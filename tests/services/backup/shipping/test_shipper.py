@@ -14,7 +14,6 @@ from mosaik.primitives.encryption import EncryptionKey
 from mosaik.services.backup.shipping import status
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.source import LogSource
-from tests.groups.fakes import KEY, FakeStore, fast
 from tests.planting import edits
 from tests.services.backup.shipping.members import (
     INTERVAL,
@@ -27,6 +26,8 @@ from tests.services.backup.shipping.members import (
     pruned,
     snapshot_all,
 )
+from tests.support.fakes import KEY, FakeStore, fast
+from tests.support.probes import snapshots_of
 from tests.waiting import leave_time, until
 
 
@@ -150,7 +151,7 @@ async def test_full_disk_prunes_what_the_backup_lacks(members: Members) -> None:
     members.set_down(is_down=True)
     await snapshot_all([group], last := await add(group))
     assert pruned(group) < last
-    assert group._running.snapshots.free_space()
+    assert snapshots_of(group).free_space()
     await until(lambda: pruned(group) == last)
 
 

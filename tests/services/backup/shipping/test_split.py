@@ -13,6 +13,7 @@ from mosaik.services.purge.progress import report_purge
 from mosaik.services.status.build import describe_to_peer
 from tests.planting import edits
 from tests.services.backup.shipping.members import INTERVAL, AnyGroup, Members, add, problems
+from tests.support.probes import mesh_of, replica_of
 from tests.waiting import leave_time, until
 
 
@@ -27,7 +28,9 @@ async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
         report = await group.inspect()
         assert [each.code for each in report.problems] == [code]
         assert _find_obstacle(report, 3, 0) is None
-    assert describe_to_peer(stray._running).problems == (), "0.13 would call the member unhealthy"
+    assert describe_to_peer(replica_of(stray)).problems == (), (
+        "0.13 would call the member unhealthy"
+    )
     members.links[stray]._objects = members.objects
     await add(leader)
     await until(lambda: not problems(stray))
@@ -41,7 +44,7 @@ async def test_follower_that_ships_to_the_common_bucket_reports_no_split(
     leader, follower = await members.start(2)
     await members.shipped(last := await add(leader))
     await until(
-        lambda: (it := describe_to_peer(follower._running).backup) and it.last_index >= last
+        lambda: (it := describe_to_peer(replica_of(follower)).backup) and it.last_index >= last
     )
     members.links[leader].is_down = True
     if fault == "bucket is emptied":
@@ -51,7 +54,7 @@ async def test_follower_that_ships_to_the_common_bucket_reports_no_split(
 
 
 def has_erased(group: AnyGroup) -> bool:
-    return bool(describe_backup(group._running).erased_index)
+    return bool(describe_backup(replica_of(group)).erased_index)
 
 
 async def purge_beside_a_stray_copy(members: Members, *, is_reachable: bool) -> None:
@@ -65,7 +68,7 @@ async def purge_beside_a_stray_copy(members: Members, *, is_reachable: bool) -> 
         await stray.transfer_leadership()
     await until(lambda: has_erased(leader) and has_erased(other))
     await leave_time(1)
-    report = await report_purge(leader._running)
+    report = await report_purge(replica_of(leader))
     assert not report.is_complete, "the stray copy was overlooked"
     assert "may STILL hold erased values" in report.obstacles[0]
 
@@ -100,8 +103,6 @@ async def test_purge_without_a_check_overlooks_a_copy(
 async def test_purge_names_a_member_that_cannot_confirm_the_deletion(members: Members) -> None:
     leader, old, _ = await members.start(3)
     assert (await leader.purge(backups=True)).is_complete
-    old._running.mesh.statuses.describe = lambda: replace(
-        describe_to_peer(old._running), backup=None
-    )
-    (obstacle,) = (await report_purge(leader._running)).obstacles
+    mesh_of(old).statuses.describe = lambda: replace(describe_to_peer(replica_of(old)), backup=None)
+    (obstacle,) = (await report_purge(replica_of(leader))).obstacles
     assert "only after an upgrade" in obstacle

@@ -15,7 +15,6 @@ from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule, find_expired, is_base_due
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.upkeep import Upkeep
-from tests.groups.fakes import FAST, KEY
 from tests.planting import edits
 from tests.services.backup.shipping.members import (
     INTERVAL,
@@ -25,6 +24,8 @@ from tests.services.backup.shipping.members import (
     pruned,
     snapshot_all,
 )
+from tests.support.fakes import FAST, KEY
+from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
 CHAIN = Chain("a" * 16, "f" * 16, "b" * 16, "")
@@ -131,7 +132,7 @@ async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
     members: Members,
 ) -> None:
     (group,) = await members.start(machine=WithoutSnapshots, retention=4)
-    assert not group._running.machine.supports_snapshots
+    assert not replica_of(group).machine.supports_snapshots
     for _ in range(5):
         await members.shipped(await add(group))
     await members.shipped(last := await add(group))

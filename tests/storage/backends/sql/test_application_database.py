@@ -36,6 +36,7 @@ from tests.storage.backends.sql.servers import (
     start_private_server,
 )
 from tests.storage.backends.sql.sessions import kill_session
+from tests.support.probes import replica_of
 
 pytestmark = pytest.mark.real_time
 
@@ -77,8 +78,8 @@ async def test_group_on_engine_reconnects_and_continues_by_url(
     with engine.connect() as application:  # The pool is exhausted.
         async with running(tmp_path, storage=engine) as group:
             await group.execute(ONE)
-            assert group._running.opened is not None
-            store = group._running.opened._writer.store
+            assert replica_of(group).opened is not None
+            store = replica_of(group).opened._writer.store
             assert store.describe().settings.get("synchronous_commit", "on") == "on"
             with as_engine_store(store)._in_use:
                 kill_session(fresh, store)

@@ -17,8 +17,8 @@ from mosaik.machines import Counter
 from mosaik.storage import open_storage
 from mosaik.testing.storage.backend import PEER
 from tests.groups.counters import CounterGroup
-from tests.groups.fakes import fast
 from tests.storage.support import entries, identity
+from tests.support.fakes import fast
 from tests.waiting import until
 
 pytest.importorskip("sqlalchemy")
@@ -28,6 +28,7 @@ pytest.importorskip("pymysql")
 from tests.storage.backends.sql.node import Node
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 from tests.storage.backends.sql.sessions import kill_session
+from tests.support.probes import replica_of
 
 
 @pytest.mark.slow
@@ -66,7 +67,7 @@ async def test_group_ends_when_its_server_loses_an_applied_entry(
             await group.execute(Counter.Increment(1))
             node.restore()
             if loses_session:
-                kill_session(subject, SimpleNamespace(shared=group._running.store))
+                kill_session(subject, SimpleNamespace(shared=replica_of(group).store))
             with pytest.raises(GroupTerminated) as raised:
                 await group.execute(Counter.Increment(1))
             assert isinstance(raised.value.__cause__, ClusterLost)
@@ -90,7 +91,7 @@ async def test_members_on_one_server_warn_once_and_report_it(
             url = "sqlite" if name == "c" else places[name].url(tmp_path / name)
             stage = network.groups().with_key(key).with_consensus_config(config)
             groups.append(stage.with_state_machine(Counter()).with_log_storage(url).join())
-        await until(lambda: all(each._running.state.server_peers for each in groups[:2]), 60)
+        await until(lambda: all(replica_of(each).state.server_peers for each in groups[:2]), 60)
         a, b, c = [await each.inspect() for each in groups]
     assert [each.log and each.log.shared_with for each in (a, b, c)] == [(b.peer,), (a.peer,), ()]
     assert "share one database server" in " ".join(format_problems(a))

@@ -19,6 +19,7 @@ from tests.storage.support import PEER
 pytest.importorskip("sqlalchemy")
 
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
+from tests.support.probes import counters_of, replica_of
 
 pytestmark = pytest.mark.real_time
 
@@ -49,12 +50,12 @@ async def test_group_outlasts_sessions_that_turn_read_only(url: str, tmp_path: P
     scope = "SESSION CHARACTERISTICS AS" if url.startswith("postgres") else "SESSION"
     async with running(tmp_path, storage=url, url="file") as group:
         for count in range(1, lifecycle.MAX_FAILURES + 2):
-            assert group._running.opened is not None
-            engine = as_engine_store(group._running.opened._writer.store)
+            assert replica_of(group).opened is not None
+            engine = as_engine_store(replica_of(group).opened._writer.store)
             with engine._translate_errors():
                 engine._connection.exec_driver_sql(f"SET {scope} TRANSACTION READ ONLY")
             assert (await group.execute(ONE)).result == count
-        assert group._running.activity.counters.store_failures > lifecycle.MAX_FAILURES
+        assert counters_of(group).store_failures > lifecycle.MAX_FAILURES
 
 
 @pytest.mark.slow
