@@ -3,8 +3,8 @@
 A `Machine` replays no command, so its code must fit only the newest spec. While it differs from an earlier
 one, the node applies the log but runs no command or query. It stops if it catches up in that state.
 
-Code *fits* a spec unless one of its changes needs a mark. Its changes come into force with another spec
-of the same version; see `spec_builder`.
+Code *fits* a spec unless it differs in a way that the application must mark, as with `Since`. The other
+differences take effect when the leader logs a new spec of the same version; see `spec_builder`.
 """
 
 from functools import cached_property, lru_cache, partial
@@ -88,7 +88,7 @@ class RowsCode(MachineCode):
         return with_contents(super().spec(version), contents)
 
     def _tagged_like(self, previous: MachineSpec, version: int) -> MachineSpec:
-        """Return this code's machine spec, without the class tags that calls lack under `previous`."""
+        """Return this code's machine spec. A class that `previous` sends without a tag stays untagged."""
         return self.spec(version, self._definition.commands_under(previous).untagged)
 
     def count_unknown_tags(self, spec: MachineSpec) -> int:
@@ -198,9 +198,8 @@ class RowsCode(MachineCode):
 
     def is_established(self, call: object, spec: MachineSpec) -> bool:
         if spec.version == self.version and not self.has_changes(spec):
-            spec = (
-                self._earlier
-            )  # The latest release is in force, but its indexes may not be built.
+            # The latest release is in force, but its indexes may not be built.
+            spec = self._earlier
         definition, schema = self._definition, contents_of(spec).schema
         handler = definition.commands.get(type(call)) or definition.queries.get(type(call))
         return handler is not None and (schema is None or handler.method.name in schema.calls)

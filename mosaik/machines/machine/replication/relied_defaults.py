@@ -1,4 +1,8 @@
-"""Find the pending defaults on which a sender relies, and compare such defaults with the log.
+"""Work out which defaults the log must record before new code sends a command to older code.
+
+The sender leaves out a new field or argument whose value equals its default, because the receiver does not
+know it. The command then *relies* on that default: if a later release changed it, the value would change too.
+A default is *pending* while its field is not yet part of the schema in force.
 
 See `mosaik.replica.apply.versions.defaults` for the protocol, and `pending_defaults` for the usage flags.
 """
@@ -29,15 +33,16 @@ from mosaik.state_machine.values.stream import unpack
 def reliance(
     definition: Definition, receiver: MachineSpec, spec: MachineSpec, flags: frozenset[str] | None
 ) -> Reliance:
-    """Return what this code's commands rely on under ``spec``, if they are sent to the code ``receiver``.
+    """Return the commands that rely on pending defaults, and those defaults.
 
+    ``receiver`` describes the code that gets the commands, and ``spec`` is the one in force.
     A client does not know the usage ``flags``, and so adopts every default that the spec has.
     """
     if not spec.is_of_machine or not (commands := _relying_commands(definition, receiver)):
         return Reliance()
     if flags is None:
         flags = flags_of(contents_of(spec).defaults)
-    # All of them, because the new body of a command may store an argument in any new field.
+    # Take every pending default: the new body of a command may store an argument in any new field.
     spec = spec_builder.amended(definition, spec, flags)
     contents = contents_of(spec)
     fields: dict[str, dict[str, bytes]] = {}
@@ -85,14 +90,17 @@ def _by_flag(defaults: EncodedDefaults) -> Iterator[tuple[tuple[str, ...], bytes
 
 
 def flags_of(defaults: EncodedDefaults) -> frozenset[str]:
-    """Return the usage flags that keep these defaults of fields and arguments."""
+    """Return the usage flags to set, so that no later release can replace these defaults."""
     return frozenset(key[0] for key, _ in _by_flag(defaults))
 
 
 def find_unrecorded(
     relied: ReliedDefaults, spec: MachineSpec, flags: Container[str]
 ) -> bool | None:
-    """Return whether some of the defaults have yet to be recorded for good, or None if they cannot be."""
+    """Return True if the log still lacks one of the defaults or its usage flag, and False if it has all.
+
+    Return None if they can never be recorded: another value is in use, or the schema has changed.
+    """
     kept = {key: it for key, it in _by_flag(contents_of(spec).defaults) if key[0] in flags}
     wanted = dict(_by_flag(relied.defaults))
     is_other = any(kept.get(key, value) != value for key, value in wanted.items())
@@ -102,7 +110,7 @@ def find_unrecorded(
 
 
 def is_recordable(relied: EncodedDefaults, spec: MachineSpec) -> bool:
-    """Return True if a sender's defaults are well formed, and none is of a part that is in force."""
+    """Return True if a sender's defaults are well formed, and all belong to new fields or arguments."""
     try:
         for values in relied.fields.values():
             for encoded in values.values():
@@ -116,7 +124,7 @@ def is_recordable(relied: EncodedDefaults, spec: MachineSpec) -> bool:
 
 
 def with_relied(spec: MachineSpec, relied: EncodedDefaults) -> MachineSpec:
-    """Return a spec that has these defaults, in place of any others for the same parts."""
+    """Return a spec that has these defaults, in place of any others for the same fields and arguments."""
     old = contents_of(spec).defaults
     fields = {tag: old.fields.get(tag, {}) | values for tag, values in relied.fields.items()}
     arguments = old.arguments | relied.arguments

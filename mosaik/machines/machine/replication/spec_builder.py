@@ -9,8 +9,9 @@ may leave out. The two change at different times:
 * The default of a new attribute, field or argument is recorded before a leader with that code runs a command:
   `amended`. No member is refused because of it, so that needs no agreement.
 
-Every later spec carries a default over if its part is in force, or if the rows may depend on it; see
-`pending_defaults`. The exception is one that the new type does not allow, which `Transition` writes out.
+A *part* is an attribute, a field or an argument. Later specs keep a default if its part is in the schema in
+force, or if stored rows may depend on it; see `pending_defaults`. If a part's new type does not allow its old
+default, `Transition` writes that value into the rows instead.
 """
 
 from collections.abc import Collection, Container, Iterable, Mapping
