@@ -6,6 +6,7 @@ import json
 import textwrap
 from collections import Counter
 from collections.abc import Generator, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -111,6 +112,8 @@ def check(
         return
     if unknown := set(waive) - set(Guarantee):
         raise ConfigError(f"unknown guarantee {min(unknown)}; choose from {', '.join(Guarantee)}")
+    if url.endswith(".py") and "://" not in url:
+        raise ConfigError(f"{url} is a file; name the class in it, as in {Path(url).stem}:MyStore")
     if CLASS_NAME.fullmatch(url):
         search_working_directory()
         url = class_url(url, "{dir}/store")
@@ -234,6 +237,12 @@ def _lines(card: ReportCard) -> Generator[str]:
     for guarantee, verdict in card.verdicts.items():
         if verdict is GuaranteeVerdict.CLAIM_MISSING:
             yield f"The store passes every {guarantee} rule, so it may declare that capability."
+        elif verdict is GuaranteeVerdict.FAILED:
+            is_required = guarantee in {Guarantee.FUNCTIONAL, Guarantee.KILL_SAFE}
+            otherwise = "use another database" if is_required else "do not declare that capability"
+            yield f"{guarantee} has failed. Fix the store or its settings, or {otherwise}."
+    if card.failed:
+        yield "To repeat one rule, pass its id to --only."
     if not card.not_run:
         for guarantee in card.unverified:
             yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."

@@ -366,8 +366,8 @@ class StoreCheck:
         elif copy and not (occupied or foreign) and _is_openable(entry.url, self._url):
             command = f"mosaik log copy {quote(expected)} {quote(self._url)} {option}"
             keep = (
-                f"Configure the expected store again, or {_move_remedy(entry.url)}. If the code calls "
-                f"with_log_storage, change that call, or run `{command}`"
+                "Configure the expected store again; a call of with_log_storage overrides [storage] url. "
+                f"Or {_move_remedy(entry.url)}, or run `{command}`"
             )
         elif occupied and _is_openable(entry.url, self._url):
             keep = (

@@ -29,7 +29,7 @@ from mosaik.primitives.ids import PeerId
 from mosaik.replica.identity.config import ConsensusConfig
 from mosaik.replica.identity.key import GroupKey
 from mosaik.state_machine.protocol.factory import create_machine
-from mosaik.storage.url import is_memory_url
+from mosaik.storage.url import StorageURL, is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.consistency import check_consistency, require_fault, require_progress
@@ -92,7 +92,7 @@ class Cluster:
         fault_runs: The progress of each `faults` block so far.
 
     Raises:
-        ConfigError: The number of machines differs from `nodes`.
+        ConfigError: The number of machines differs from `nodes`, or `storage` is neither a name nor a URL.
     """
 
     def __init__(
@@ -111,6 +111,8 @@ class Cluster:
         start_timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
         machines = _machine_per_node(machine, nodes)
+        if "://" not in storage:  # Refuse a path or a class name before any node starts.
+            StorageURL.parse(storage)
         self.directory: Final = Path(directory).absolute()
         self.network: Final = network
         self._timeline: Final = Timeline(self.directory)

@@ -54,6 +54,18 @@ def test_check_exits_with_status_one_on_failed_rule(
     out = capsys.readouterr().out
     assert "functional            failed" in out
     assert "failed: LOG-02 · Appended entries" in out
+    assert "functional has failed. Fix the store or its settings, or use another database." in out
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"),
+    [("stores/journal.py", "as in journal:MyStore"), ("examples.journal:Jornal", "mean Journal?")],
+)
+def test_check_of_a_misnamed_class_says_what_to_write(
+    capsys: pytest.CaptureFixture[str], name: str, remedy: str
+) -> None:
+    assert main(["storage", "check", name, "--only", "LOG-02"]) != 0
+    assert remedy in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,11 @@
-"""A `Cluster` in which one process cannot be created."""
+"""A `Cluster` that cannot start."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 
+from mosaik.errors import ConfigError
 from mosaik.testing import Cluster
 
 
@@ -29,3 +30,8 @@ async def test_cluster_that_cannot_spawn_one_node_leaves_no_other_running(
             pass
     await spawned.wait()
     assert cluster.kill_remaining() == []
+
+
+def test_class_name_as_storage_is_refused_before_any_node_starts(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"python://\?class=module:Class"):
+        Cluster(tmp_path, storage="journal:Journal")

@@ -308,7 +308,10 @@ class SyscallReplay:
         # the call is unrelated.
         del call
         if any(node.is_mapped for node in self.disk.nodes):
-            raise NotVerifiable("the store writes through a memory mapping, which cannot be traced")
+            raise NotVerifiable(
+                "the store writes through a memory mapping, which cannot be traced; if its database "
+                "has a setting for mmap, turn that off"
+            )
 
     def _sync(self, nodes: list[Inode], call: Syscall) -> None:
         self.disk.add_crash_point(f"the end of {call}")
