@@ -20,19 +20,14 @@ from mosaik.replica.snapshots import restore
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.tickets.validator import validate_ticket
-from tests.replica.snapshots.harness import (
-    ONE,
-    VALUE,
-    Probe,
-    corrupt,
-    fail,
-    files,
-    fill,
-    running,
+from tests.replica.snapshots.harness import ONE, VALUE, Probe, corrupt, fail, files, fill, running
+from tests.replica.snapshots.transfers import (
+    count_and_prune,
+    form_heavy,
+    value_of,
 )
-from tests.replica.snapshots.members import Members, count_and_prune
 from tests.replica.troubles import until_retried
-from tests.support.fakes import World
+from tests.support.members import Members
 
 NO_DESCRIPTORS = OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 OUTAGE = SnapshotUnavailable("503 Slow Down")
@@ -127,14 +122,13 @@ async def test_restore_of_machine_that_lacks_descriptors_is_repeated(tmp_path: P
 
 @pytest.mark.slow
 async def test_snapshot_that_stays_unreadable_is_replaced_by_that_of_a_peer(
-    world: World, tmp_path: Path
+    members: Members,
 ) -> None:
-    leader, member, _ = await Members(world, tmp_path).form(3)
+    leader, member, _ = await form_heavy(members, 3)
     await count_and_prune(leader, member)
-    await member.group.close()
-    member.policy["store"] = FailingStore(member.directory, OUTAGE)
-    member.start()
-    assert await member.value() == 10
+    await member.stop()
+    member.join(snapshots={"keep": 1, "store": FailingStore(member.directory, OUTAGE)})
+    assert await value_of(member) == 10
 
 
 @pytest.mark.slow

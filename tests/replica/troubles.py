@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.replica.snapshots.harness import AnyGroup
+from tests.support.members import AnyGroup
 from tests.support.probes import counters_of, replica_of
 from tests.waiting import until
 

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Iterable
-from pathlib import Path
+from collections.abc import Iterable
 
 import pytest
-import pytest_asyncio
 
 from mosaik.errors import ClusterLost, GroupTerminated, MosaikError
-from mosaik.groups import Consistency, SnapshotPolicy
+from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import HardState
 from mosaik.replica import lifecycle
 from mosaik.storage import Batch
-from tests.groups.counters import CounterGroup, close_all
-from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.fakes import fast
+from tests.support.members import Member, Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -60,47 +58,26 @@ class Server:
             _servers[self.name] = image
 
 
-class Member:
-    """A node with its store and its current handle."""
+def url_of(member: Member) -> str:
+    return f"python://{member.storage.name}?class={__name__}:Server"
 
-    def __init__(self, node: FakeNode, place: Path, size: int, *, has_data_dir: bool) -> None:
-        self.node, self.server, self._size = node, Server(str(place)), size
-        self.url = f"python://{place}?class={__name__}:Server"
-        if has_data_dir:
-            place.mkdir()
-            node.data_dir = place
-        self.join()
 
-    def join(self) -> None:
-        self.group: CounterGroup = (
-            self.node.groups.with_key(KEY)
-            .with_state_machine(Counter())
-            .with_log_storage(self.server)
-            .with_consensus_config(fast(bootstrap_expect=self._size))
-            .with_snapshots(SnapshotPolicy(keep=2))
-            .join()
-        )
+def hard_state_of(member: Member) -> HardState:
+    opened = replica_of(member.group).opened
+    assert opened is not None
+    return opened.storage.hard_state
 
-    @property
-    def hard_state(self) -> HardState:
-        opened = replica_of(self.group).opened
-        assert opened is not None
-        return opened.storage.hard_state
 
-    async def roll_back(self, image: Image) -> None:
-        """Replace the store's contents, and wait until the node has reopened it or ended."""
-        running, before = replica_of(self.group), replica_of(self.group).opened
-        self.server.fail_over(image)
-        await until(lambda: running.has_ended or running.opened not in (None, before))
+async def weak_value(member: Member) -> int:
+    value: int = await member.group.query(Counter.Value(), Consistency.WEAK)
+    return value
 
-    async def value(self) -> int:
-        return await self.group.query(Counter.Value(), Consistency.WEAK)
 
-    async def cause(self) -> BaseException | None:
-        await asyncio.wait_for(replica_of(self.group).wait_ended(), 20)
-        with pytest.raises(GroupTerminated) as raised:
-            await self.group.execute(Counter.Increment(1))
-        return raised.value.__cause__
+async def cause_of_end(member: Member) -> BaseException | None:
+    await asyncio.wait_for(replica_of(member.group).wait_ended(), 20)
+    with pytest.raises(GroupTerminated) as raised:
+        await member.group.execute(Counter.Increment(1))
+    return raised.value.__cause__
 
 
 @pytest.fixture(autouse=True)
@@ -109,40 +86,38 @@ def notice_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle, "_MIN_BACKOFF", 0.005)
 
 
-class Cluster:
-    """The members of a test, whose handles are closed afterwards."""
-
-    def __init__(self, world: World, directory: Path) -> None:
-        self.hub, self._world, self._directory = world.hub, world, directory
-        self.members: list[Member] = []
-
-    async def form(self, size: int = 3, *, has_data_dir: bool = False) -> list[Member]:
-        """Start a group whose counter is 1. Without a data directory, there is no watermark."""
-        nodes = [await self._world.node() for _ in range(size)]
-        self.members = [
-            Member(node, self._directory / str(number), size, has_data_dir=has_data_dir)
-            for number, node in enumerate(nodes)
-        ]
-        await count_to(1, self.members)
-        return self.members
-
-    async def roll_back(self, members: list[Member], to: list[Image]) -> None:
-        """Roll stores back at one moment, and heal all partitions.
-
-        The members are separated until each has noticed. A leader that noticed last would otherwise
-        repair the others from the entries in its memory.
-        """
-        for each in members:
-            self.hub.isolate(each.node.peer)
-        await asyncio.gather(*map(Member.roll_back, members, to))
-        self.hub.heal()
+async def form_on_servers(
+    members: Members, size: int = 3, *, has_data_dir: bool = False
+) -> list[Member]:
+    """Start a group whose counter is 1. Without a data directory, there is no watermark."""
+    for _ in range(size):
+        await members.add(consensus=fast(bootstrap_expect=size), snapshots={"keep": 2})
+    for member in members:
+        if not has_data_dir:
+            member.node.data_dir = None
+        member.join(storage=Server(str(member.directory)))
+    await count_to(1, members)
+    return members
 
 
-@pytest_asyncio.fixture
-async def cluster(world: World, tmp_path: Path) -> AsyncIterator[Cluster]:
-    made = Cluster(world, tmp_path)
-    yield made
-    await close_all([each.group for each in made.members])
+async def roll_back(member: Member, image: Image) -> None:
+    """Replace the store's contents, and wait until the node has reopened it or ended."""
+    running, before = replica_of(member.group), replica_of(member.group).opened
+    member.storage.fail_over(image)
+    await until(lambda: running.has_ended or running.opened not in (None, before))
+
+
+async def roll_back_together(members: list[Member], to: list[Image]) -> None:
+    """Roll stores back at one moment, and heal all partitions.
+
+    The members are separated until each has noticed. A leader that noticed last would otherwise
+    repair the others from the entries in its memory.
+    """
+    hub = members[0].node.world.hub
+    for each in members:
+        hub.isolate(each.peer)
+    await asyncio.gather(*map(roll_back, members, to))
+    hub.heal()
 
 
 async def count_to(value: int, members: list[Member]) -> None:
@@ -163,11 +138,11 @@ async def count_to(value: int, members: list[Member]) -> None:
 
 
 def images(members: Iterable[Member]) -> list[Image]:
-    return [each.server.image() for each in members]
+    return [each.storage.image() for each in members]
 
 
 async def assert_lost(members: list[Member], reason: str = "no member has it") -> None:
     for each in members:
-        cause = await each.cause()
+        cause = await cause_of_end(each)
         assert isinstance(cause, ClusterLost)
         assert reason in str(cause)

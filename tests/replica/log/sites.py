@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import asyncio
 
 from msgspec.structs import replace
 
-from mosaik.machines import Counter
 from mosaik.storage import Capability, Description, Store
 from mosaik.storage.framework.format.segments import HEAD_SIZE
-from tests.groups.counters import CounterGroup
 from tests.storage.support import Disk, DiskEngine, open_disk
-from tests.support.fakes import KEY, FakeNode, fast
+from tests.support.members import AnyGroup, Member
 
 
 class Engine(DiskEngine):
@@ -21,22 +19,12 @@ class Engine(DiskEngine):
         return replace(super().describe(), capabilities=frozenset({Capability.KILL_SAFE}))
 
 
-class Site:
-    """A node and its disk."""
+class DiskStore(Store):
+    """One opening of a member's disk."""
 
-    def __init__(self, node: FakeNode, path: Path, members: int) -> None:
-        self.node, self.path, self.members = node, path, members
-        self.disk = Disk()
-
-    def join(self) -> CounterGroup:
-        self.store = Store(open_disk(self.disk, self.path, engine=Engine, peer=self.node.peer))
-        stage = self.node.groups.with_key(KEY).with_state_machine(Counter())
-        config = fast(bootstrap_expect=self.members)
-        return stage.with_log_storage(self.store).with_consensus_config(config).join()
-
-    async def close(self, group: CounterGroup) -> None:
-        await group.close()
-        self.store.close()
+    def __init__(self, member: Member, disk: Disk) -> None:
+        super().__init__(open_disk(disk, member.directory / "log", engine=Engine, peer=member.peer))
+        self.disk = disk
 
     def flip(self, index: int) -> None:
         """Flip a bit in the segment that holds an entry."""
@@ -46,3 +34,16 @@ class Site:
         blob[-1] ^= 1
         assert len(blob) > HEAD_SIZE
         self.disk.cache[log, first] = bytes(blob)
+
+
+def join_on_disk(member: Member) -> AnyGroup:
+    """Open the member's disk, which is empty the first time, and join with it."""
+    earlier = member.settings.get("storage")
+    disk = earlier.disk if isinstance(earlier, DiskStore) else Disk()
+    return member.join(storage=DiskStore(member, disk))
+
+
+async def stop_with_stores(*members: Member) -> None:
+    await asyncio.gather(*(member.stop() for member in members))
+    for member in members:
+        member.storage.close()

@@ -37,57 +37,62 @@ from mosaik.replica.requests import queue
 from mosaik.storage import LogIdentity
 from mosaik.storage.backends.memory.store import InMemoryLogStore
 from mosaik.storage.framework.state import LogSlot
-from tests.groups.counters import close_all, join, settle
-from tests.replica.log.store_faults import Fault, formed
-from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.replica.log.store_faults import Fault
+from tests.support.fakes import FakeStore, fast
+from tests.support.members import DISKLESS, Members
 from tests.support.probes import driver_of, replica_of
 from tests.waiting import until
 
 
-async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(world: World) -> None:
-    _, stores, groups = await formed(world)
-    leader = next(i for i, group in enumerate(groups) if group.is_leader)
-    await groups[leader].execute(Counter.Increment(1))
-    bonds = list(groups[leader].bonds())
-    Fault(stores[leader], StoragePoisoned)
+@pytest.fixture
+def members(members: Members) -> Members:
+    members.defaults.update(DISKLESS)
+    return members
+
+
+async def all_online(members: Members) -> None:
+    await asyncio.gather(*(group.when().online() for group in members.groups))
+
+
+async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(members: Members) -> None:
+    leader, *_ = await members.form(3)
+    await leader.group.execute(Counter.Increment(1))
+    bonds = list(leader.group.bonds())
+    Fault(leader.storage, StoragePoisoned)
     [outcome] = await asyncio.gather(
-        groups[leader].execute(Counter.Increment(1)), return_exceptions=True
+        leader.group.execute(Counter.Increment(1)), return_exceptions=True
     )
-    await settle(groups)
-    assert stores[leader].openings == 2
-    assert list(groups[leader].bonds()) == bonds  # The same bonds.
-    values = {await group.query(Counter.Value()) for group in groups}
+    await all_online(members)
+    assert leader.storage.openings == 2
+    assert list(leader.group.bonds()) == bonds  # The same bonds.
+    values = {await group.query(Counter.Value()) for group in members.groups}
     # The followers may have committed the command without this disk. Any reported outcome must be true.
     assert len(values) == 1
     if isinstance(outcome, OutcomeUnknown):
         assert values < {1, 2}
     else:
         assert values == ({1} if isinstance(outcome, Offline) else {2})
-    await groups[leader].execute(Counter.Increment(1))
-    await close_all(groups)
+    await leader.group.execute(Counter.Increment(1))
 
 
-async def test_command_in_failed_write_is_acknowledged_only_after_its_retry(world: World) -> None:
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
+async def test_command_in_failed_write_is_acknowledged_only_after_its_retry(
+    members: Members,
+) -> None:
+    member = await members.start()
+    group, store = member.group, member.storage
     fault = Fault(store, StoragePoisoned)
     lost = group.execute(Counter.Increment(100))
     await fault.hit.wait()
     assert (await lost).result == 100  # The retry, after the store was reopened.
     assert store.openings == 2
     assert (await group.execute(Counter.Increment(1))).result == 101
-    await group.close()
 
 
 async def test_planted_bug_ignoring_write_error_acknowledges_unstored_command(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
+    member = await members.start()
+    group, store = member.group, member.storage
 
     def swallowing(opened: LogIO, write: Persist) -> None:
         opened._log.write(write.batch, lambda error: opened._on_persisted(write.sequence))
@@ -97,14 +102,11 @@ async def test_planted_bug_ignoring_write_error_acknowledges_unstored_command(
     applied = await group.execute(Counter.Increment(100))
     assert applied.result == 100  # Acknowledged,
     assert all(log.get(applied) is None for log in store.opened.values())  # but not stored.
-    await group.close()
 
 
-async def test_group_ends_with_cause_after_three_store_failures(world: World) -> None:
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
+async def test_group_ends_with_cause_after_three_store_failures(members: Members) -> None:
+    member = await members.start()
+    group, store = member.group, member.storage
     fault = Fault(store, StoragePoisoned, times=100)
     ended = group.when().committed().advanced()
     group.feed(Counter.Increment(1))
@@ -113,7 +115,6 @@ async def test_group_ends_with_cause_after_three_store_failures(world: World) ->
         await asyncio.wait_for(ended, 10)
     assert isinstance(error.value.__cause__, StoragePoisoned)
     assert store.openings == 3
-    await group.close()
 
 
 def corrupt_entry(reason: str) -> CorruptEntry:
@@ -122,13 +123,11 @@ def corrupt_entry(reason: str) -> CorruptEntry:
 
 @pytest.mark.parametrize("error", [corrupt_entry, StorageMismatch, InvalidBatch])
 async def test_permanent_store_error_ends_group_without_reopening(
-    world: World, monkeypatch: pytest.MonkeyPatch, error: Callable[[str], StorageError]
+    members: Members, monkeypatch: pytest.MonkeyPatch, error: Callable[[str], StorageError]
 ) -> None:
     monkeypatch.setattr(repair_fetch, "MAX_WAIT", 0.1)  # There is no peer to repair from.
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
+    member = await members.start()
+    group, store = member.group, member.storage
     fault = Fault(store, error)
     ended = group.when().committed().advanced()
     group.feed(Counter.Increment(1))
@@ -137,59 +136,49 @@ async def test_permanent_store_error_ends_group_without_reopening(
         await asyncio.wait_for(ended, 10)
     assert type(raised.value.__cause__) is type(error(""))
     assert store.openings == 1
-    await group.close()
 
 
 async def test_planted_bug_retrying_permanent_error_serves_on_mismatched_store(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lifecycle, "_PERMANENT_ERRORS", ())
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
+    member = await members.start()
+    group, store = member.group, member.storage
     Fault(store, StorageMismatch)
     await group.execute(Counter.Increment(1), timeout=10)  # Retried after the store is reopened.
     assert store.openings == 2
-    await group.close()
 
 
-async def test_write_is_retried_while_disk_is_full(world: World) -> None:
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store)
-    await group.when().online()
+async def test_write_is_retried_while_disk_is_full(members: Members) -> None:
+    member = await members.start()
+    group, store = member.group, member.storage
     Fault(store, StorageFull, times=2)
     assert (await group.execute(Counter.Increment(1))).result == 1
     assert store.openings == 1
-    await group.close()
 
 
-async def test_leader_with_full_disk_transfers_leadership(world: World) -> None:
-    _, stores, groups = await formed(world)
-    leader = next(i for i, group in enumerate(groups) if group.is_leader)
+async def test_leader_with_full_disk_transfers_leadership(members: Members) -> None:
+    leader, *_ = await members.form(3)
     # The first command also changes the hard state, which delays messages. A later one does not.
-    await groups[leader].execute(Counter.Increment(1))
-    full = Fault(stores[leader], StorageFull, times=1000)
-    changed = groups[leader].when().leader_changed()
-    pending = groups[leader].execute(Counter.Increment(1))
+    await leader.group.execute(Counter.Increment(1))
+    full = Fault(leader.storage, StorageFull, times=1000)
+    changed = leader.group.when().leader_changed()
+    pending = leader.group.execute(Counter.Increment(1))
     await asyncio.wait_for(changed, 5)
     full.left = 0
     await asyncio.gather(pending, return_exceptions=True)
-    await settle(groups)
-    assert len({await group.query(Counter.Value()) for group in groups}) == 1
-    await close_all(groups)
+    await all_online(members)
+    assert len({await group.query(Counter.Value()) for group in members.groups}) == 1
 
 
 @pytest.mark.slow
 async def test_transient_open_error_is_retried_without_limit(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The backoff stays bounded over many attempts, and a full disk does not count as a failure."""
     pauses: list[float] = []
-    store = FakeStore()
-    group = join(await world.node(), store)
-    await group.when().online()
+    member = await members.start()
+    group, store = member.group, member.storage
 
     async def pause(_: RunningGroup, seconds: float, error: StorageError, count: str) -> None:
         pauses.append(seconds)
@@ -204,25 +193,17 @@ async def test_transient_open_error_is_retried_without_limit(
     await group.when().online()
     assert max(pauses) == 10
     await group.execute(Counter.Increment(1))
-    await group.close()
 
 
 @pytest.mark.slow
-async def test_poisoned_store_is_released_by_all_groups_without_recursion(world: World) -> None:
+async def test_poisoned_store_is_released_by_all_groups_without_recursion(members: Members) -> None:
     """If each group notified the next, many groups would overflow the stack."""
-    node, store = await world.node(), FakeStore()
-    stages = [
-        node.groups.with_key(GroupKey.from_secret(f"a group key for tests {number}"))
-        for number in range(20)
-    ]
-    groups = [
-        stage.with_state_machine(Counter())
-        .with_log_storage(store)
-        .with_consensus_config(fast())
-        .join()
-        for stage in stages
-    ]
-    await asyncio.gather(*(group.when().online() for group in groups))
+    node, store = await members.world.node(), FakeStore()
+    for number in range(20):
+        key = GroupKey.from_secret(f"a group key for tests {number}")
+        await members.join(host=node, storage=store, key=key)
+    await all_online(members)
+    groups = members.groups
     depths: list[int] = []
     for group in groups:
         detach = driver_of(group).detach
@@ -235,48 +216,43 @@ async def test_poisoned_store_is_released_by_all_groups_without_recursion(world:
     replica_of(groups[0])._on_storage_error(StoragePoisoned("planted by the test"))
     assert len(depths) == len(groups)
     assert max(depths) <= min(depths) + 2
-    await asyncio.gather(*(group.when().online() for group in groups))
-    await close_all(groups)
+    await all_online(members)
 
 
 @pytest.mark.slow
 async def test_leader_with_stalled_disk_transfers_leadership(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A stalled write raises no error, so the leader would otherwise stay in office."""
     monkeypatch.setattr(io, "WRITE_STALL_TIMEOUT", 0.3)
-    _, stores, groups = await formed(world)
-    leader = next(i for i, group in enumerate(groups) if group.is_leader)
-    await groups[leader].execute(Counter.Increment(1))
-    stores[leader].gate.clear()
+    leader, follower, _ = await members.form(3)
+    await leader.group.execute(Counter.Increment(1))
+    leader.storage.gate.clear()
     try:
-        changed = groups[leader].when().leader_changed()
-        pending = groups[leader]._requests.execute(Counter.Increment(1))  # One attempt.
+        changed = leader.group.when().leader_changed()
+        pending = leader.group._requests.execute(Counter.Increment(1))  # One attempt.
         with pytest.raises(OutcomeUnknown, match="has not returned"):
             await pending
         await asyncio.wait_for(changed, 5)
         with pytest.raises(Offline, match="has not returned"):
-            await groups[leader].execute(Counter.Increment(1), timeout=0.5)
-        await groups[leader - 1].execute(Counter.Increment(1))
+            await leader.group.execute(Counter.Increment(1), timeout=0.5)
+        await follower.group.execute(Counter.Increment(1))
     finally:
-        stores[leader].gate.set()
-    await settle(groups)
-    assert len({await group.query(Counter.Value()) for group in groups}) == 1
-    await close_all(groups)
+        leader.storage.gate.set()
+    await all_online(members)
+    assert len({await group.query(Counter.Value()) for group in members.groups}) == 1
 
 
 @pytest.mark.slow
 async def test_leader_with_full_disk_refuses_forwarded_commands(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No other node can lead. Every accepted retry would be applied once the disk has space."""
     # The deadline must fall between two retries. The outcome of one that is in flight is unknown.
     monkeypatch.setattr(queue, "_RETRY_INTERVAL", 0.2)
-    store = FakeStore()
-    group = join(await world.node(), store)
-    await group.when().online()
-    observer = join(await world.node(), FakeStore(), fast().with_leadership(Observer()))
-    await observer.when().online()
+    member = await members.start()
+    group, store = member.group, member.storage
+    observer = (await members.start(consensus=fast().with_leadership(Observer()))).group
     await observer.execute(Counter.Increment(1))
     full = Fault(store, StorageFull, times=10_000)
     outcomes = await asyncio.gather(
@@ -290,7 +266,6 @@ async def test_leader_with_full_disk_refuses_forwarded_commands(
     await group.when().online()
     assert await group.query(Counter.Value()) < 100
     assert all(not isinstance(each, GroupTerminated) for each in outcomes)
-    await close_all([observer, group])
 
 
 def slow_sync(batch: WriteBatch[Any]) -> None:
@@ -299,14 +274,14 @@ def slow_sync(batch: WriteBatch[Any]) -> None:
 
 
 @pytest.mark.slow
-async def test_slow_sync_does_not_block_event_loop(world: World) -> None:
+async def test_slow_sync_does_not_block_event_loop(members: Members) -> None:
     """The sync blocks its thread, never the event loop."""
-    _, stores, groups = await formed(world, election_timeout=1.0)
-    leader = next(i for i, group in enumerate(groups) if group.is_leader)
+    leader, *_ = await members.form(3, consensus=fast(election_timeout=1.0))
+    stores: list[FakeStore] = [member.storage for member in members]
     for store in stores:
         store.fail = slow_sync
     began = time.monotonic()
-    waiting = asyncio.gather(*(groups[leader].execute(Counter.Increment(1)) for _ in range(500)))
+    waiting = asyncio.gather(*(leader.group.execute(Counter.Increment(1)) for _ in range(500)))
     turns = 0
     while not waiting.done():
         await asyncio.sleep(0.001)  # A timer, so that a stalled loop shows.
@@ -314,19 +289,18 @@ async def test_slow_sync_does_not_block_event_loop(world: World) -> None:
     await waiting
     assert time.monotonic() - began >= 0.1
     assert turns >= 20  # A blocked loop would have had only a few.
-    assert groups[leader].is_leader
-    assert await groups[leader].query(Counter.Value(), Consistency.WEAK) == 500
+    assert leader.group.is_leader
+    assert await leader.group.query(Counter.Value(), Consistency.WEAK) == 500
     for store in stores:
         store.fail = lambda batch: None
-    await close_all(groups)
 
 
 async def test_unreachable_store_is_retried_beyond_failure_limit(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A database server's restart takes longer than a few attempts."""
     monkeypatch.setattr(lifecycle, "_MAX_BACKOFF", 0.0)
-    node, store, back = await world.node(), FakeStore(), asyncio.Event()
+    store, back = FakeStore(), asyncio.Event()
     loop, log = asyncio.get_running_loop(), store.log
 
     def unavailable(identity: LogIdentity, decode: Any = None) -> Any:
@@ -336,23 +310,20 @@ async def test_unreachable_store_is_retried_beyond_failure_limit(
         loop.call_soon_threadsafe(back.set)
         return log(identity, decode)
 
-    group = join(node, store)
-    await group.when().online()
+    group = (await members.start(storage=store)).group
     monkeypatch.setattr(store, "log", unavailable)
     Fault(store, StoragePoisoned)
     assert (await group.execute(Counter.Increment(1), timeout=30)).result == 1
     assert back.is_set()
-    await group.close()
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("lost", ["entries", "term", "vote", "cluster"])
 async def test_group_ends_when_its_store_fails_to_notice_a_rollback(
-    world: World, lost: str
+    members: Members, lost: str
 ) -> None:
-    store = FakeStore()
-    group = join(await world.node(), store)
-    await group.when().online()
+    member = await members.start()
+    group, store = member.group, member.storage
     await group.execute_many([Counter.Increment(1)] * 5)
     ((key, log),) = store.opened.items()
     hard, last = log.hard_state, log.last_id
@@ -368,16 +339,14 @@ async def test_group_ends_when_its_store_fails_to_notice_a_rollback(
     with pytest.raises(GroupTerminated, match="rolled back or replaced") as raised:
         await asyncio.wait_for(ended, 10)
     assert isinstance(raised.value.__cause__, UnexpectedStore)
-    await group.close()
 
 
 async def test_sole_member_ends_when_its_volatile_store_reopens_empty(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = await world.node(durable=False)
-    stage = node.groups.with_key(KEY).with_state_machine(Counter())
-    group = stage.with_consensus_config(ConsensusConfig(bootstrap_delay=0.1)).join()
-    await group.when().online()
+    member = await members.add(storage=None, consensus=ConsensusConfig(bootstrap_delay=0.1))
+    member.node.durable = False
+    group = await member.start()
     await group.execute(Counter.Increment(1))
     commit = InMemoryLogStore.backend_commit
 
@@ -388,18 +357,15 @@ async def test_sole_member_ends_when_its_volatile_store_reopens_empty(
     monkeypatch.setattr(InMemoryLogStore, "backend_commit", fails)
     with pytest.raises(GroupTerminated, match="no member has it"):
         await group.execute(Counter.Increment(1000))
-    await group.close()
 
 
 async def test_accepted_command_is_outcome_unknown_when_new_member_loses_its_log(
-    world: World,
+    members: Members,
 ) -> None:
     """The member's first write of entries fails. No leader is reachable, so it abandons the cluster."""
     config = fast(forward_timeout=3.0)
-    leader = await world.node()
-    first = join(leader, FakeStore(), config)
-    await first.when().online()
-    newcomer, store = await world.node(), FakeStore()
+    leader, newcomer = await members.start(consensus=config), await members.add(consensus=config)
+    first, store = leader.group, FakeStore()
     writing, committed = threading.Event(), threading.Event()
 
     def fail(batch: WriteBatch[Any]) -> Exception | None:
@@ -410,15 +376,14 @@ async def test_accepted_command_is_outcome_unknown_when_new_member_loses_its_log
         return StoragePoisoned("planted by the test")
 
     store.fail = fail
-    second = join(newcomer, store, config)
+    second = newcomer.join(storage=store)
     await until(lambda: second.leader is not None)
     pending = second._requests.execute(Counter.Increment(100))  # A session would wait for the log.
     await until(writing.is_set)
     await until(lambda: replica_of(first).machine.query(Counter.Value()) == 100)
-    world.hub.separate(leader.peer, newcomer.peer)
+    members.world.hub.separate(leader.peer, newcomer.peer)
     committed.set()
     with pytest.raises(OutcomeUnknown):
         await pending
     assert await first.query(Counter.Value()) == 100
-    world.hub.heal()
-    await close_all([first, second])
+    members.world.hub.heal()

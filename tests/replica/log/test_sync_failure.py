@@ -10,7 +10,6 @@ import shlex
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -23,7 +22,6 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
-from mosaik.groups import Group
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Replica
@@ -31,7 +29,8 @@ from mosaik.primitives.position import IndexRange
 from mosaik.storage import Batch, Capability, open_storage
 from mosaik.storage.framework.format import sync_failure
 from tests.storage.support import PEER, entries, identity
-from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.fakes import fast
+from tests.support.members import AnyGroup, Members
 
 
 @pytest.fixture(autouse=True)
@@ -181,12 +180,7 @@ def test_power_loss_keeps_term_and_vote_and_makes_lost_entries_suspect(tmp_path:
             assert handle.shared.sync_failure.is_untrusted
 
 
-def join(node: FakeNode, store: Holed | str, voters: int) -> Group[Any, Any, Any]:
-    builder = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_expect=voters))
-    return builder.with_state_machine(Counter()).with_log_storage(store).join()
-
-
-async def increment(group: Group[Any, Any, Any]) -> int:
+async def increment(group: AnyGroup) -> int:
     """Return the result of the first attempt that is acknowledged."""
     while True:
         await group.when().online()
@@ -197,14 +191,13 @@ async def increment(group: Group[Any, Any, Any]) -> int:
 
 @pytest.mark.slow
 async def test_untrusted_majority_recovers_from_its_peer_after_a_power_loss(
-    world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    members: Members, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    nodes = [await world.node() for _ in range(3)]
     stores = [Holed(str(tmp_path / f"log{number}")) for number in range(3)]
-    for number, node in enumerate(nodes):
-        node.data_dir = tmp_path / f"node{number}"
+    for store in stores:
+        await members.add(storage=store, consensus=fast(bootstrap_expect=3))
     async with asyncio.timeout(30):
-        groups = [join(node, store, 3) for node, store in zip(nodes, stores, strict=True)]
+        groups = [member.join() for member in members]
         acknowledged = max([await increment(group) for group in groups])
         for store in stores[:2]:
             store.fail_sync()
@@ -218,7 +211,7 @@ async def test_untrusted_majority_recovers_from_its_peer_after_a_power_loss(
             await group.close()
         for store in stores[:2]:
             store.lose_power()
-        groups = [join(node, store, 3) for node, store in zip(nodes, stores, strict=True)]
+        groups = [member.join() for member in members]
         for number, group in enumerate(groups, 1):
             assert await increment(group) >= acknowledged + number
         for group in groups:
@@ -227,24 +220,24 @@ async def test_untrusted_majority_recovers_from_its_peer_after_a_power_loss(
 
 
 @pytest.mark.slow
-async def test_sole_voter_stops_until_its_log_is_copied(world: World, tmp_path: Path) -> None:
-    node, store = await world.node(), Holed(str(tmp_path / "log"))
-    node.data_dir = tmp_path / "node"
+async def test_sole_voter_stops_until_its_log_is_copied(members: Members, tmp_path: Path) -> None:
+    store = Holed(str(tmp_path / "log"))
+    member = await members.add(storage=store, consensus=fast(bootstrap_expect=1))
     async with asyncio.timeout(30):
-        async with join(node, store, 1) as group:
+        async with member.join() as group:
             assert await increment(group) == 1
             store.fail_sync()
             with pytest.raises(GroupTerminated, match="No voter has a trusted store"):
                 await increment(group)
-        async with join(node, store, 1) as group:
+        async with member.join() as group:
             with pytest.raises(GroupTerminated) as caught:
                 await increment(group)
         command = re.search(r"`mosaik log copy (.*?)`", str(caught.value))
         assert command is not None
         source = shlex.split(command[1])[0]
         target = source.replace(store.path.as_posix(), (tmp_path / "new").as_posix())
-        await asyncio.to_thread(copy_store, source, target, data_dir=node.data_dir)
-        async with join(node, target, 1) as group:
+        await asyncio.to_thread(copy_store, source, target, data_dir=member.directory)
+        async with member.join(storage=target) as group:
             assert await increment(group) == 3  # The command of the failed write is in the log.
 
 

@@ -10,15 +10,15 @@ from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
-from mosaik import Group, SnapshotPolicy
+from mosaik import SnapshotPolicy
 from mosaik.admin.force_new import plan
 from mosaik.admin.force_new.apply import apply_plan
-from mosaik.machines import ApplyContext, Counter, StateMachine
+from mosaik.machines import ApplyContext, Counter
 from mosaik.network import Network
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.support.fakes import KEY, fast
+from tests.support.members import AnyGroup, AnyMachine, Members, Settings
 
-AnyGroup = Group[Any, Any, Any]
 ONE: Final = Counter.Increment(1)
 VALUE: Final = Counter.Value()
 #: A single voter needs no real timeouts. Queries must outlast a gate on a busy machine.
@@ -30,6 +30,8 @@ QUICK: Final = fast(
     forward_timeout=10.0,
     query_timeout=10.0,
 )
+#: A sole voter on a real network.
+ALONE: Final = Settings(network={}, consensus=QUICK)
 
 
 class Gate:
@@ -99,9 +101,7 @@ def fail(error: Exception) -> Callable[[], None]:
     return hook
 
 
-def join(
-    network: Network, machine: StateMachine[Any, Any, Any], storage: Any = "sqlite", **policy: Any
-) -> AnyGroup:
+def join(network: Network, machine: AnyMachine, storage: Any = "sqlite", **policy: Any) -> AnyGroup:
     return (
         network.groups()
         .with_key(KEY)
@@ -116,20 +116,21 @@ def join(
 @asynccontextmanager
 async def running(
     directory: Path,
-    machine: StateMachine[Any, Any, Any] | None = None,
+    machine: AnyMachine | None = None,
     storage: Any = "sqlite",
     *,
     online: bool = True,
     **policy: Any,
 ) -> AsyncGenerator[AnyGroup, None]:
     """Run a group of one node in a data directory."""
-    async with (
-        Network("test", data_dir=directory) as network,
-        join(network, machine or Probe(), storage, **policy) as group,
-    ):
-        if online:
-            await group.when().online()
-        yield group
+    async with Members(directory) as members:
+        member = await members.add(**ALONE | Settings(directory=directory))
+        async with member.join(
+            machine=machine or Probe(), storage=storage, snapshots=policy
+        ) as group:
+            if online:
+                await group.when().online()
+            yield group
 
 
 def force_new_cluster(directory: Path) -> None:

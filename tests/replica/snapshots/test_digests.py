@@ -5,19 +5,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
-from mosaik import SnapshotPolicy
-from mosaik.machines import Counter, KeyValue, Map, StateMachine
+from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.key_value import Put, Transaction
 from mosaik.replica.snapshots import digests
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.replica.snapshots.harness import ONE, AnyGroup
-from tests.support.fakes import KEY, World, fast
+from tests.replica.snapshots.harness import ONE
+from tests.support.fakes import fast
+from tests.support.members import AnyGroup, AnyMachine, Members
 from tests.support.probes import applier_of, snapshots_of
 from tests.waiting import until
 
@@ -27,26 +26,15 @@ def debug_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG, "mosaik.groups")
 
 
-Form = Callable[[Iterable[StateMachine[Any, Any, Any]]], Awaitable[list[AnyGroup]]]
-
-
-@pytest_asyncio.fixture
-async def form(world: World) -> AsyncIterator[Form]:
-    """A function that starts a group of three, and returns the handles in the order of the machines."""
-    groups: list[AnyGroup] = []
-
-    async def start(machines: Iterable[StateMachine[Any, Any, Any]]) -> list[AnyGroup]:
-        for machine in machines:
-            builder = (await world.node(durable=False)).groups.with_key(KEY)
-            builder = builder.with_consensus_config(fast(bootstrap_expect=3, election_timeout=1))
-            builder = builder.with_snapshots(SnapshotPolicy(entries=200))
-            groups.append(builder.with_state_machine(machine).join())
-        await asyncio.gather(*(group.when().online() for group in groups))
-        return groups
-
-    yield start
-    for group in groups:
-        await group.close()
+async def start_volatile(members: Members, machines: Iterable[AnyMachine]) -> list[AnyGroup]:
+    """Start a group of three, and return the handles in the order of the machines."""
+    consensus = fast(bootstrap_expect=3, election_timeout=1)
+    for machine in machines:
+        member = await members.add(directory=None, storage=None, consensus=consensus)
+        member.node.durable = False
+        member.join(machine=machine, snapshots={"entries": 200})
+    await asyncio.gather(*(group.when().online() for group in members.groups))
+    return members.groups
 
 
 def equal_at(caplog: pytest.LogCaptureFixture) -> list[int]:
@@ -63,9 +51,9 @@ async def snapshot_all(groups: list[AnyGroup]) -> int:
 
 @pytest.mark.slow
 async def test_members_out_of_phase_compare_at_one_index_under_load(
-    form: Form, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    groups = await form([Map(int, int) for _ in range(3)])
+    groups = await start_volatile(members, [Map(int, int) for _ in range(3)])
     for group in groups:
         await group.execute_many([Map.Insert(key, key) for key in range(30)])
         await group.snapshot()
@@ -85,9 +73,9 @@ async def test_members_out_of_phase_compare_at_one_index_under_load(
 
 @pytest.mark.slow
 async def test_point_inside_batch_is_captured_exactly(
-    form: Form, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    groups = await form([Counter() for _ in range(3)])
+    groups = await start_volatile(members, [Counter() for _ in range(3)])
     point = await groups[0].execute(ONE) + 5
     for group in groups:
         snapshots_of(group).digests.point = point
@@ -96,15 +84,15 @@ async def test_point_inside_batch_is_captured_exactly(
 
 
 async def test_difference_without_majority_is_reported_until_states_are_equal(
-    world: World, form: Form, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     machines = [Counter() for _ in range(3)]
-    groups = await form(machines)
+    groups = await start_volatile(members, machines)
     machines[2]._value += 1
     machines[1]._value += 2
     await groups[0].execute_many([ONE] * 200)
     await until(lambda: caplog.text.count("differ at index") == 6)
-    index, peers = groups[0].applied, [node.peer for node in world.nodes]
+    index, peers = groups[0].applied, [member.peer for member in members]
     assert (await groups[0].inspect()).diverged == {peer.hex(): index for peer in peers[1:]}
     assert (await groups[2].inspect()).diverged == {peer.hex(): index for peer in peers[:2]}
     errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
@@ -118,9 +106,9 @@ async def test_difference_without_majority_is_reported_until_states_are_equal(
 
 
 async def test_member_with_results_cached_as_tokens_is_equal_and_answers_retry(
-    form: Form, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    groups = await form([KeyValue() for _ in range(3)])
+    groups = await start_volatile(members, [KeyValue() for _ in range(3)])
     old, new, _ = (applier_of(group).sessions for group in groups)
     command = Transaction(then=(Put("a", b"1"),))
     with monkeypatch.context() as patch:
@@ -138,7 +126,7 @@ async def test_member_with_results_cached_as_tokens_is_equal_and_answers_retry(
 
 
 async def test_states_from_different_code_versions_are_not_compared(
-    form: Form, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def machines() -> Iterable[Counter]:
         yield from (Counter(), Counter())
@@ -146,7 +134,7 @@ async def test_states_from_different_code_versions_are_not_compared(
         yield odd
 
     odd = Counter()
-    groups = await form(machines())
+    groups = await start_volatile(members, machines())
     odd._value += 1
     await snapshot_all(groups[::-1])
     await until(lambda: len(equal_at(caplog)) == 2)

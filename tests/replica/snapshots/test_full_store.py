@@ -9,14 +9,15 @@ from typing import Any, Final
 
 import pytest
 
-from mosaik import Digest, SnapshotPolicy
+from mosaik import Digest
 from mosaik.errors import StorageFull
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.storage import Change
 from mosaik.storage.backends.free_space import segment_bytes
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
-from tests.replica.snapshots.harness import AnyGroup, files, pruned_index, running
-from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.replica.snapshots.harness import files, pruned_index, running
+from tests.support.fakes import fast
+from tests.support.members import AnyGroup, Members
 from tests.waiting import until
 
 pytest.importorskip("lmdb")
@@ -120,26 +121,21 @@ async def test_node_that_cannot_free_space_goes_offline(
 
 
 @pytest.mark.slow
-async def test_three_nodes_write_several_times_their_maps(world: World, tmp_path: Path) -> None:
-    def start(node: FakeNode, directory: Path, machine: Tally) -> AnyGroup:
-        directory.mkdir(exist_ok=True)
-        return (
-            node.groups.with_key(KEY)
-            .with_snapshots(SnapshotPolicy(url=f"file://{directory}/snapshots"))
-            .with_state_machine(machine)
-            .with_log_storage(small_map(directory))
-            .with_consensus_config(fast(bootstrap_expect=3, forward_timeout=20))
-            .join()
-        )
-
+async def test_three_nodes_write_several_times_their_maps(members: Members, tmp_path: Path) -> None:
     async def run(count: int, total: int) -> None:
-        machines = [Tally() for _ in nodes]
-        groups = [start(node, tmp_path / str(n), machines[n]) for n, node in enumerate(nodes)]
-        await asyncio.gather(*(group.when().online() for group in groups))
-        await add(groups[0], count)
-        await until(lambda: [machine.count for machine in machines] == [total] * 3)
-        await asyncio.gather(*(group.close() for group in groups))
+        await members.form(3)
+        await add(members[0].group, count)
+        await until(lambda: [member.machine.count for member in members] == [total] * 3)
+        await members.stop()
 
-    nodes = [await world.node(durable=True) for _ in range(3)]
+    for name in "abc":
+        (tmp_path / name).mkdir()
+        await members.add(
+            machine=Tally,
+            directory=None,
+            storage=small_map(tmp_path / name),
+            snapshots={"url": f"file://{tmp_path}/{name}/snapshots"},
+            consensus=fast(forward_timeout=20),
+        )
     await run(240, total=240)
     await run(4, total=244)

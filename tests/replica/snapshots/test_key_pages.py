@@ -4,14 +4,14 @@ import asyncio
 import errno
 import os
 import shutil
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 from unittest.mock import Mock
 
 import pytest
 
-from mosaik import Machine, Network, SnapshotPolicy, command
+from mosaik import Machine, command
 from mosaik.admin.reset import apply_reset, plan_reset
 from mosaik.cli import main
 from mosaik.cli.cluster.status import _find_obstacle
@@ -31,7 +31,7 @@ from mosaik.storage.page_file import PageFile
 from tests.planting import Change, edits, returns, skips
 from tests.replica.snapshots.paged_shop import flip_bits
 from tests.services.purge.people import MARK, holders
-from tests.support.fakes import KEY, fast
+from tests.support.members import Member, Members, Settings
 from tests.support.probes import applier_of, replica_of
 from tests.waiting import until
 
@@ -91,180 +91,144 @@ KINDS: dict[str, tuple[Any, Any, Any]] = {
     "no snapshots": (CounterWithoutSnapshots, "memory", Counter.Increment()),
 }
 WITH_SNAPSHOTS = [*KINDS][:-1]
+TIMEOUTS = {"election_timeout": 1, "query_timeout": 20}
 
 
-class Node:
-    """A member, and the first results of the keys that it was sent."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.kind = "Machine"
-        self.storage = "sqlite"
-        self.policy = SnapshotPolicy(keep=1)
-        self.settings: dict[str, Any] = {"bootstrap_expect": 1}
-        self.results: dict[str, Any] = {}
-        self.network: Network | None = None
-
-    async def join(self, **options: Any) -> None:
-        await self.stop()
-        self.network = Network("keys", data_dir=self.directory, listen="127.0.0.1:0", **options)
-        await self.network.start()
-        cls, rows, self.command = KINDS[self.kind]
-        self.machine = cls()
-        config = fast(election_timeout=1, forward_timeout=20, query_timeout=20, **self.settings)
-        self.group: Any = (
-            self.network.groups()
-            .with_key(KEY)
-            .with_row_storage(rows, memory=MIN_ROW_MEMORY)
-            .with_snapshots(self.policy)
-            .with_consensus_config(config)
-            .with_state_machine(self.machine)
-            .with_log_storage(self.storage)
-            .join()
-        )
-
-    async def start(self, **options: Any) -> None:
-        await self.join(**options)
-        await self.group.when().online()
-
-    async def stop(self) -> None:
-        if self.network is not None:
-            await self.network.close()
-
-    async def send(self, key: str) -> Any:
-        return (await self.group.execute(self.command, idempotency_key=key, timeout=60)).result
-
-    async def write(self, count: int) -> None:
-        keys = [f"key {len(self.results) + number}" for number in range(count)]
-        self.results.update(zip(keys, await asyncio.gather(*map(self.send, keys)), strict=True))
-
-    async def repeat(self, *events: str) -> None:
-        """Repeat each key, and check what has happened to the file since the start."""
-        assert await asyncio.gather(*map(self.send, self.results)) == [*self.results.values()]
-        kinds = [each.kind for each in (await self.group.inspect()).events]
-        assert [each for each in kinds if each.startswith("pages_")] == [*events]
-
-    async def settle(self) -> None:
-        running = replica_of(self.group)
-        await until(lambda: not running.page_files._is_wanted and running.snapshots._job is None)
-        await until(lambda: not running.page_files._job or running.page_files._job.done())
-
-    async def checkpoint(self) -> None:
-        replica_of(self.group).page_files.want_checkpoint()
-        await self.settle()
-
-    def files(self, pattern: str = "*") -> list[Path]:
-        return [*self.directory.glob(f"pages/*/*/{pattern}")]
-
-    async def problems(self) -> list[str]:
-        return [each.code for each in (await self.group.inspect()).problems]
+def of_kind(kind: str) -> Settings:
+    cls, rows, _ = KINDS[kind]
+    return Settings(machine=cls, steps=lambda it: it.with_row_storage(rows, memory=MIN_ROW_MEMORY))
 
 
-@pytest.fixture
-async def node(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Node]:
+@pytest.fixture(autouse=True)
+def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, members: Members) -> None:
+    """Give the members a kind of machine, and pages that a few keys fill."""
     monkeypatch.setattr(table, "PAGE_KEYS", 4)
     monkeypatch.setattr(results, "RESULT_PAGE_BYTES", 256)
     monkeypatch.setattr(pages, "FILE_THRESHOLD", 400)
     monkeypatch.setattr(DurableCounter, "saved", [])
-    node = Node(tmp_path / "node")
-    node.kind = getattr(request, "param", node.kind)
-    yield node
-    await node.stop()
+    members.defaults.update(Settings(network={}, consensus=TIMEOUTS, snapshots={"keep": 1}))
+    members.defaults.update(of_kind(getattr(request, "param", "Machine")))
+
+
+async def send(member: Member, key: str) -> Any:
+    call = next(call for cls, _, call in KINDS.values() if type(member.machine) is cls)
+    return (await member.group.execute(call, idempotency_key=key, timeout=60)).result
+
+
+class Caller:
+    """Sends keys, and remembers their first results."""
+
+    def __init__(self) -> None:
+        self.results: dict[str, Any] = {}
+
+    async def write(self, member: Member, count: int) -> None:
+        keys = [f"key {len(self.results) + number}" for number in range(count)]
+        first = await asyncio.gather(*(send(member, key) for key in keys))
+        self.results.update(zip(keys, first, strict=True))
+
+    async def repeat(self, member: Member, *events: str) -> None:
+        """Repeat each key, and check what has happened to the member's file since its start."""
+        again = await asyncio.gather(*(send(member, key) for key in self.results))
+        assert again == [*self.results.values()]
+        kinds = [each.kind for each in (await member.group.inspect()).events]
+        assert [each for each in kinds if each.startswith("pages_")] == [*events]
 
 
 @pytest.fixture
-async def trio(node: Node) -> AsyncIterator[list[Node]]:
-    """Three members that share their model. None is started."""
-    nodes = [node, *(Node(node.directory.with_name(name)) for name in ("second", "third"))]
-    for each in nodes:
-        each.results, each.settings = node.results, {"bootstrap_expect": 3}
-    yield nodes
-    for each in nodes[1:]:
-        await each.stop()
+def caller() -> Caller:
+    return Caller()
 
 
-async def start_all(nodes: list[Node], kind: str) -> None:
-    addresses: list[str] = []
-    for each in nodes:
-        each.kind = kind
-        await each.join(bootstrap=addresses.copy())
-        addresses += addresses_of(each)
-    await asyncio.gather(*(each.group.when().online() for each in nodes))
+async def settle(member: Member) -> None:
+    running: Any = replica_of(member.group)
+    await until(lambda: not running.page_files._is_wanted and running.snapshots._job is None)
+    await until(lambda: not running.page_files._job or running.page_files._job.done())
 
 
-def addresses_of(node: Node) -> list[str]:
-    assert node.network is not None
-    return [node.network.addresses[0]]
+async def checkpoint(member: Member) -> None:
+    running: Any = replica_of(member.group)
+    running.page_files.want_checkpoint()
+    await settle(member)
 
 
-async def test_group_with_few_keys_has_no_file_and_no_checkpoint(node: Node) -> None:
-    node.policy = SnapshotPolicy(entries=2)
-    await node.start()
-    await node.write(3)
-    await node.group.snapshot()
-    await node.start()
-    await node.repeat()
-    assert not (node.directory / "pages").exists()
-    assert (await node.group.inspect()).page_file_bytes is None
+def files(member: Member, pattern: str = "*") -> list[Path]:
+    return [*member.directory.glob(f"pages/*/*/{pattern}")]
+
+
+async def problems(member: Member) -> list[str]:
+    return [each.code for each in (await member.group.inspect()).problems]
+
+
+async def test_group_with_few_keys_has_no_file_and_no_checkpoint(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start(snapshots={"entries": 2})
+    await caller.write(member, 3)
+    await member.group.snapshot()
+    await member.restart()
+    await caller.repeat(member)
+    assert not (member.directory / "pages").exists()
+    assert (await member.group.inspect()).page_file_bytes is None
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("node", WITH_SNAPSHOTS, indirect=True)
-async def test_restart_resumes_keys_from_a_checkpoint(node: Node) -> None:
-    await node.start()
-    await node.write(40)
-    await node.group.snapshot()
-    await node.settle()
-    await node.write(10)
-    await node.start()
-    await node.write(10)  # They would overwrite a page that was taken for free.
-    await node.repeat("pages_resumed")
-    assert not (await node.group.inspect()).activity.counters.snapshots_restored
-    assert len(set(map(repr, node.results.values()))) == len(node.results)
+@pytest.mark.parametrize("kind", WITH_SNAPSHOTS, indirect=True)
+async def test_restart_resumes_keys_from_a_checkpoint(members: Members, caller: Caller) -> None:
+    member = await members.start()
+    await caller.write(member, 40)
+    await member.group.snapshot()
+    await settle(member)
+    await caller.write(member, 10)
+    await member.restart()
+    await caller.write(member, 10)  # They would overwrite a page that was taken for free.
+    await caller.repeat(member, "pages_resumed")
+    assert not (await member.group.inspect()).activity.counters.snapshots_restored
+    assert len(set(map(repr, caller.results.values()))) == len(caller.results)
 
 
-async def test_checkpoints_follow_the_log_without_a_snapshot(node: Node) -> None:
-    node.policy = SnapshotPolicy(entries=100)
-    await node.start()
-    await node.write(60)
-    await node.settle()
-    assert node.files("*.snap")
-    assert (await node.group.inspect()).snapshot is None
+async def test_checkpoints_follow_the_log_without_a_snapshot(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start(snapshots={"entries": 100})
+    await caller.write(member, 60)
+    await settle(member)
+    assert files(member, "*.snap")
+    assert (await member.group.inspect()).snapshot is None
 
 
 async def test_large_state_in_memory_is_not_rewritten_more_often_than_without_keys(
-    node: Node,
+    members: Members, caller: Caller
 ) -> None:
-    node.policy = SnapshotPolicy(entries=200, size=400_000)
-    await node.start()
-    await node.group.execute(Tally.grow(8500))
-    await node.write(45)
-    await node.checkpoint()
-    before = node.files("*.snap")
-    await node.write(120)
-    await node.settle()
-    assert node.files("*.snap") == before != []
+    member = await members.start(snapshots={"entries": 200, "size": 400_000})
+    await member.group.execute(Tally.grow(8500))
+    await caller.write(member, 45)
+    await checkpoint(member)
+    before = files(member, "*.snap")
+    await caller.write(member, 120)
+    await settle(member)
+    assert files(member, "*.snap") == before != []
 
 
-async def test_checkpoint_is_deleted_once_the_state_outweighs_the_keys(node: Node) -> None:
-    await node.start()
-    await node.write(20)
-    await node.checkpoint()
-    assert node.files("*.snap")
-    await node.group.execute(Tally.grow(500_000))
-    await node.group.snapshot()
-    await node.settle()
-    assert not node.files("*.snap")
-    await node.start()
-    await node.repeat()
+async def test_checkpoint_is_deleted_once_the_state_outweighs_the_keys(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start()
+    await caller.write(member, 20)
+    await checkpoint(member)
+    assert files(member, "*.snap")
+    await member.group.execute(Tally.grow(500_000))
+    await member.group.snapshot()
+    await settle(member)
+    assert not files(member, "*.snap")
+    await member.restart()
+    await caller.repeat(member)
 
 
-async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(node: Node) -> None:
-    node.kind = "StateMachine"
-    await node.start()
-    await node.write(20)
+async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start(**of_kind("StateMachine"))
+    await caller.write(member, 20)
     snapshot, running, overlaps = Counter.snapshot, list[Counter](), list[bool]()
 
     def alone(machine: Counter) -> Iterator[bytes]:
@@ -275,237 +239,249 @@ async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(node: Node) -
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Counter, "snapshot", alone)
-        await node.group.snapshot()
-        await node.settle()
+        await member.group.snapshot()
+        await settle(member)
     assert overlaps == [False, False]
 
 
-async def test_durable_machine_resumes_with_the_keys_of_a_checkpoint(node: Node) -> None:
-    node.kind = "durable"
-    await node.start()
-    await node.write(20)
-    await node.checkpoint()
-    await node.group.execute(Counter.Increment())
-    saved = DurableCounter.saved.copy()
-    await node.start()
-    assert DurableCounter.saved == saved
-    await node.write(10)
-    await node.repeat()
-
-
-async def test_durable_machine_replays_a_key_that_follows_its_checkpoint(node: Node) -> None:
-    node.kind = "durable"
-    await node.start()
-    await node.write(20)
-    await node.checkpoint()
-    await node.write(1)
-    await node.start()
-    await node.repeat("pages_resumed")
-
-
-@pytest.mark.slow
-async def test_changed_place_of_rows_replaces_the_checkpoint(node: Node) -> None:
-    for kind in ("Machine", "Machine with rows", "Machine"):
-        node.kind = kind
-        await node.start()
-        await node.write(20)
-        await node.repeat()
-        await node.checkpoint()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("node", KINDS, indirect=True)
-async def test_unreadable_page_is_rebuilt_and_makes_no_key_new(node: Node) -> None:
-    await node.start()
-    await node.write(30)
-    flip_bits(node.directory)
-    await node.repeat("pages_corrupt")
-    await until(lambda: len(node.files("pages")) == 1)
-
-
-async def test_snapshot_that_meets_an_unreadable_page_is_not_recorded(node: Node) -> None:
-    await node.start()
-    await node.write(30)
-    flip_bits(node.directory)
-    with pytest.raises(Exception, match=r"corrupt|store failed"):
-        await node.group.snapshot()
-    await node.repeat("pages_corrupt")
-    await node.group.snapshot()
-    await node.stop()
-    shutil.rmtree(node.directory / "pages")
-    await node.start()
-    await node.repeat()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["Machine", "StateMachine"])
-async def test_follower_rebuilds_an_unreadable_page_and_a_late_one_streams_a_snapshot(
-    trio: list[Node], kind: str
+async def test_durable_machine_resumes_with_the_keys_of_a_checkpoint(
+    members: Members, caller: Caller
 ) -> None:
-    await start_all(trio, kind)
-    leader, follower, late = sorted(trio, key=lambda each: not each.group.is_leader)
+    member = await members.start(**of_kind("durable"))
+    await caller.write(member, 20)
+    await checkpoint(member)
+    await member.group.execute(Counter.Increment())
+    saved = DurableCounter.saved.copy()
+    await member.restart()
+    assert DurableCounter.saved == saved
+    await caller.write(member, 10)
+    await caller.repeat(member)
+
+
+async def test_durable_machine_replays_a_key_that_follows_its_checkpoint(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start(**of_kind("durable"))
+    await caller.write(member, 20)
+    await checkpoint(member)
+    await caller.write(member, 1)
+    await member.restart()
+    await caller.repeat(member, "pages_resumed")
+
+
+@pytest.mark.slow
+async def test_changed_place_of_rows_replaces_the_checkpoint(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.add()
+    for kind in ("Machine", "Machine with rows", "Machine"):
+        await member.restart(**of_kind(kind))
+        await caller.write(member, 20)
+        await caller.repeat(member)
+        await checkpoint(member)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS, indirect=True)
+async def test_unreadable_page_is_rebuilt_and_makes_no_key_new(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start()
+    await caller.write(member, 30)
+    flip_bits(member.directory)
+    await caller.repeat(member, "pages_corrupt")
+    await until(lambda: len(files(member, "pages")) == 1)
+
+
+async def test_snapshot_that_meets_an_unreadable_page_is_not_recorded(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start()
+    await caller.write(member, 30)
+    flip_bits(member.directory)
+    with pytest.raises(Exception, match=r"corrupt|store failed"):
+        await member.group.snapshot()
+    await caller.repeat(member, "pages_corrupt")
+    await member.group.snapshot()
+    await member.stop()
+    shutil.rmtree(member.directory / "pages")
+    await member.start()
+    await caller.repeat(member)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["Machine", "StateMachine"], indirect=True)
+async def test_follower_rebuilds_an_unreadable_page_and_a_late_one_streams_a_snapshot(
+    members: Members, caller: Caller
+) -> None:
+    leader, follower, late = await members.form(3)
     await late.stop()
-    await leader.write(30)
-    await follower.repeat()
+    await caller.write(leader, 30)
+    await caller.repeat(follower)
     flip_bits(follower.directory)
-    await follower.repeat("pages_corrupt")
+    await caller.repeat(follower, "pages_corrupt")
     for each in leader, follower:
         await each.group.snapshot()
-    await late.start(bootstrap=addresses_of(leader))
-    await late.repeat()
+    await late.start()
+    await caller.repeat(late)
     report = await late.group.inspect()
     assert report.activity.counters.snapshots_restored == 1
     assert report.page_file_bytes
 
 
-async def test_full_disk_keeps_pages_in_memory(node: Node) -> None:
-    await node.start()
+async def test_full_disk_keeps_pages_in_memory(members: Members, caller: Caller) -> None:
+    member = await members.start()
     with pytest.MonkeyPatch.context() as patch:
         full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         patch.setattr(page_file, "write_at", Mock(side_effect=full))
-        await node.write(30)
-        await node.repeat()
-        assert await node.problems() == ["pages_not_written"]
-    await node.write(10)
-    assert not await node.problems()
-    await node.checkpoint()
-    await node.start()
-    await node.repeat("pages_resumed")
+        await caller.write(member, 30)
+        await caller.repeat(member)
+        assert await problems(member) == ["pages_not_written"]
+    await caller.write(member, 10)
+    assert not await problems(member)
+    await checkpoint(member)
+    await member.restart()
+    await caller.repeat(member, "pages_resumed")
 
 
-async def test_pages_are_encrypted_and_a_new_key_replaces_them(node: Node) -> None:
+async def test_pages_are_encrypted_and_a_new_key_replaces_them(
+    members: Members, caller: Caller
+) -> None:
     old, new = EncryptionKey.generate(), EncryptionKey.generate()
-    await node.start(encryption_key=old)
-    await node.write(30)
-    await node.checkpoint()
-    [before] = node.files("pages")
-    assert not holders(node.directory)
-    await node.start(encryption_key=new, previous_encryption_keys=[old])
+    member = await members.start(network={"encryption_key": old})
+    await caller.write(member, 30)
+    await checkpoint(member)
+    [before] = files(member, "pages")
+    assert not holders(member.directory)
+    await member.restart(network={"encryption_key": new, "previous_encryption_keys": [old]})
     assert not before.exists()
-    await node.repeat()
-    await node.checkpoint()
-    await node.start(encryption_key=new)
-    await node.repeat("pages_resumed")
+    await caller.repeat(member)
+    await checkpoint(member)
+    await member.restart(network={"encryption_key": new})
+    await caller.repeat(member, "pages_resumed")
 
 
 @pytest.mark.slow
-async def test_purge_erases_results_from_the_file_and_its_checkpoint(node: Node) -> None:
-    await node.start()
-    await node.write(31)
-    await node.checkpoint()
-    assert len(holders(node.directory / "pages")) == 2
-    await node.group.purge()
-    assert not holders(node.directory)
-    for key in node.results:
+async def test_purge_erases_results_from_the_file_and_its_checkpoint(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start()
+    await caller.write(member, 31)
+    await checkpoint(member)
+    assert len(holders(member.directory / "pages")) == 2
+    await member.group.purge()
+    assert not holders(member.directory)
+    for key in caller.results:
         with pytest.raises(ResultUnavailable):
-            await node.send(key)
-    assert node.machine.count == len(node.results)
+            await send(member, key)
+    assert member.machine.count == len(caller.results)
 
 
 @pytest.mark.slow
-async def test_purge_erases_the_file_of_an_earlier_run_that_no_checkpoint_names(node: Node) -> None:
-    await node.start()
-    await node.write(31)
-    await node.group.reconfigure(idempotency_period=1)
-    while applier_of(node.group).sessions.keys.uses_file:
+async def test_purge_erases_the_file_of_an_earlier_run_that_no_checkpoint_names(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start()
+    await caller.write(member, 31)
+    await member.group.reconfigure(idempotency_period=1)
+    while applier_of(member.group).sessions.keys.uses_file:
         await asyncio.sleep(0.1)
-        await node.group.execute(Tally.grow(0))  # Only an entry lets keys expire.
+        await member.group.execute(Tally.grow(0))  # Only an entry lets keys expire.
     with pytest.MonkeyPatch.context() as patch:  # As if a few keys had kept the table in use.
         patch.setattr(PageFiles, "_is_worthwhile", Mock(return_value=True))
-        await node.checkpoint()
-    await node.start()
-    await node.group.snapshot()
-    await node.settle()
-    assert holders(node.directory / "pages")
-    await node.group.purge()
-    assert not holders(node.directory)
+        await checkpoint(member)
+    await member.restart()
+    await member.group.snapshot()
+    await settle(member)
+    assert holders(member.directory / "pages")
+    await member.group.purge()
+    assert not holders(member.directory)
 
 
-async def test_reset_deletes_the_pages_of_keys(node: Node) -> None:
-    await node.start()
-    await node.write(20)
-    await node.stop()
-    assert node.files()
-    await asyncio.to_thread(lambda: [*apply_reset(plan_reset("sqlite", data_dir=node.directory))])
-    assert not node.files()
+async def test_reset_deletes_the_pages_of_keys(members: Members, caller: Caller) -> None:
+    member = await members.start()
+    await caller.write(member, 20)
+    await member.stop()
+    assert files(member)
+    await asyncio.to_thread(lambda: [*apply_reset(plan_reset("sqlite", data_dir=member.directory))])
+    assert not files(member)
 
 
-async def test_restored_backup_has_the_keys_and_their_results(node: Node) -> None:
-    await node.start()
-    await node.write(30)
-    await node.group.snapshot()
-    await node.write(5)
-    await node.group.backup(path := node.directory.with_name("backup"))
-    await node.stop()
-    node.directory = node.directory.with_name("restored")
-    target = ["sqlite", "--data-dir", str(node.directory), "--new-cluster", "--yes"]
+async def test_restored_backup_has_the_keys_and_their_results(
+    members: Members, caller: Caller
+) -> None:
+    member = await members.start()
+    await caller.write(member, 30)
+    await member.group.snapshot()
+    await caller.write(member, 5)
+    await member.group.backup(path := member.directory.with_name("backup"))
+    await member.stop()
+    restored = member.directory.with_name("restored")
+    target = ["sqlite", "--data-dir", str(restored), "--new-cluster", "--yes"]
     assert await asyncio.to_thread(main, ["log", "restore", str(path), *target]) == 0
-    await node.start()
-    await node.repeat()
-    assert node.files("pages")
+    await member.start(directory=restored)
+    await caller.repeat(member)
+    assert files(member, "pages")
 
 
 async def test_status_warns_before_a_result_is_dropped_and_while_one_is(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    members: Members, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     volume = Mock(total=600_000, free=1 << 40)
     monkeypatch.setattr(shutil, "disk_usage", Mock(return_value=volume))
-    await node.start()
-    assert (await node.group.inspect()).idempotency_result_budget_bytes == 60_000
-    while not await node.problems():
-        await node.write(2)
-    assert await node.problems() == ["idempotency_results_nearly_full"]
-    await node.repeat()
-    await node.write(30)
-    assert await node.problems() == ["idempotency_results_dropped"]
-    report = await node.group.inspect()
+    member = await members.start()
+    assert (await member.group.inspect()).idempotency_result_budget_bytes == 60_000
+    while not await problems(member):
+        await caller.write(member, 2)
+    assert await problems(member) == ["idempotency_results_nearly_full"]
+    await caller.repeat(member)
+    await caller.write(member, 30)
+    assert await problems(member) == ["idempotency_results_dropped"]
+    report = await member.group.inspect()
     assert report.idempotency_results_dropped
     assert _find_obstacle(report, 1, 0) is None
     assert 48_000 <= report.idempotency_result_bytes <= 60_000
     with pytest.raises(ResultUnavailable):
-        await node.send("key 0")
+        await send(member, "key 0")
 
 
 async def test_log_in_memory_has_no_file_and_reports_many_keys(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    members: Members, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.services.status.problems.idempotency._MANY_KEY_BYTES", 1000)
-    node.storage = "memory"
-    await node.start()
-    assert "idempotency_keys_in_memory" not in await node.problems()
-    await node.write(30)
-    await node.repeat()
-    assert "idempotency_keys_in_memory" in await node.problems()
-    assert (await node.group.inspect()).idempotency_result_budget_bytes == pages.MEMORY_BUDGET
-    assert not node.files()
+    member = await members.start(storage="memory")
+    assert "idempotency_keys_in_memory" not in await problems(member)
+    await caller.write(member, 30)
+    await caller.repeat(member)
+    assert "idempotency_keys_in_memory" in await problems(member)
+    assert (await member.group.inspect()).idempotency_result_budget_bytes == pages.MEMORY_BUDGET
+    assert not files(member)
 
 
-async def test_status_names_the_share_that_is_nearly_full(node: Node) -> None:
-    node.settings["max_idempotency_keys"] = 100
-    await node.start()
-    await node.write(23)
-    assert not await node.problems()
-    await node.write(1)
-    [problem] = (await node.group.inspect()).problems
+async def test_status_names_the_share_that_is_nearly_full(members: Members, caller: Caller) -> None:
+    member = await members.start(consensus=TIMEOUTS | {"max_idempotency_keys": 100})
+    await caller.write(member, 23)
+    assert not await problems(member)
+    await caller.write(member, 1)
+    [problem] = (await member.group.inspect()).problems
     assert problem.message.startswith("A caller that passes no scope has 24 ")
-    await node.write(6)
-    assert await node.problems() == ["idempotency_keys_full"]
+    await caller.write(member, 6)
+    assert await problems(member) == ["idempotency_keys_full"]
     with pytest.raises(TooManyKeys, match=r"share of 30 .* \(30% of max_idempotency_keys = 100\)"):
-        await node.write(1)
+        await caller.write(member, 1)
 
 
 async def test_full_scope_only_warns_hides_no_wider_limit_and_holds_up_no_restart(
-    node: Node,
+    members: Members,
 ) -> None:
     async def use(scope: str, count: int) -> list[tuple[str, str]]:
         for number in range(count):
-            await node.group.execute(node.command, idempotency_key=(scope, number))
-        report = await node.group.inspect()
+            await member.group.execute(Tally.add(), idempotency_key=(scope, number))
+        report = await member.group.inspect()
         assert _find_obstacle(report, 1, 0) is None
         return [(each.code, each.severity) for each in report.problems]
 
-    node.settings["max_idempotency_keys"] = 30
-    await node.start()
+    member = await members.start(consensus=TIMEOUTS | {"max_idempotency_keys": 30})
     scope_full = "idempotency_scope_full", "warning"
     assert await use("eve", 9) == [scope_full]
     assert await use("ann", 7) == [scope_full, ("idempotency_keys_nearly_full", "warning")]
@@ -544,9 +520,9 @@ BUGS: dict[Any, Change] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("check", BUGS)
 async def test_planted_bug_is_found(
-    check: Any, node: Node, monkeypatch: pytest.MonkeyPatch
+    check: Any, members: Members, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     BUGS[check].plant(monkeypatch)
     failures = AssertionError, GroupTerminated, OutcomeUnknown, ResultUnavailable, TimeoutError
     with pytest.raises(failures):
-        await check(node)
+        await check(members, caller)

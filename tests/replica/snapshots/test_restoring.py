@@ -21,7 +21,6 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.replica.snapshots.harness import (
     ONE,
     VALUE,
-    AnyGroup,
     Gate,
     Probe,
     corrupt,
@@ -31,6 +30,7 @@ from tests.replica.snapshots.harness import (
     pruned_index,
     running,
 )
+from tests.support.members import AnyGroup
 from tests.support.probes import snapshots_of, view_of
 from tests.waiting import until
 

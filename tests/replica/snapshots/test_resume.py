@@ -13,7 +13,6 @@ import pytest
 from mosaik import Consistency
 from mosaik.errors import ApplyError, GroupTerminated, StorageMismatch
 from mosaik.machines import LogId
-from mosaik.network import Network
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.replica.log import open as opening
 from mosaik.replica.sessions.session_table import CachedResult, Session, SessionTable
@@ -21,13 +20,12 @@ from tests.replica.snapshots.durable_counter import Durable
 from tests.replica.snapshots.harness import (
     ONE,
     VALUE,
-    AnyGroup,
     corrupt,
     files,
     force_new_cluster,
-    join,
     running,
 )
+from tests.support.members import AnyGroup
 from tests.support.probes import applier_of
 
 
@@ -49,7 +47,7 @@ async def value_after_start(directory: Path, machine: Durable) -> int:
 
 
 async def assert_refused(directory: Path, machine: Durable, reason: str) -> None:
-    async with Network("test", data_dir=directory) as network, join(network, machine) as group:
+    async with running(directory, machine, online=False) as group:
         early = group.query(VALUE, Consistency.WEAK)
         with pytest.raises(GroupTerminated, match=reason) as raised:
             await group.when().online()

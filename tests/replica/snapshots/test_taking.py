@@ -15,13 +15,13 @@ from mosaik.config import Config
 from mosaik.errors import SnapshotUnavailable, StorageFull, StoragePoisoned, StorageUnavailable
 from mosaik.groups import SnapshotReport
 from mosaik.machines import ApplyContext, Counter
-from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.replica.snapshots import manager
 from mosaik.storage import open_storage
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.replica.snapshots.harness import (
+    ALONE,
     ONE,
     QUICK,
     VALUE,
@@ -31,11 +31,10 @@ from tests.replica.snapshots.harness import (
     fail,
     files,
     fill,
-    join,
     pruned_index,
     running,
 )
-from tests.support.fakes import KEY, World
+from tests.support.members import Members, Settings
 from tests.support.probes import snapshots_of, view_of
 from tests.waiting import until
 
@@ -64,21 +63,19 @@ async def test_log_is_pruned_up_to_oldest_kept_snapshot(
 
 @pytest.mark.parametrize("limit", [{"entries": 20}, {"size": 1000}])
 async def test_snapshot_is_taken_when_configured_limit_is_reached(
-    world: World, limit: dict[str, int]
+    members: Members, limit: dict[str, int]
 ) -> None:
-    node = await world.node()
+    member = await members.add(directory=None, consensus=QUICK)
     arguments = {f"snapshots.{name}": str(value) for name, value in {**limit, "keep": 1}.items()}
-    node.snapshots = Config.load(environ={}, arguments=arguments).snapshots.settings()
-    stage = node.groups.with_key(KEY).with_consensus_config(QUICK)
-    async with stage.with_state_machine(Counter()).join() as group:
-        await group.when().online()
-        await group.execute(ONE)
-        assert not snapshots_of(group)._is_due()
-        await group.execute_many([ONE] * 40)
-        await until(lambda: (view := view_of(group)) is not None and view.pruned_index > 0)
-        snapshot = (await group.inspect()).snapshot
-        assert snapshot is not None
-        assert snapshot.url == "memory"
+    member.node.snapshots = Config.load(environ={}, arguments=arguments).snapshots.settings()
+    group = await member.start(storage=None)
+    await group.execute(ONE)
+    assert not snapshots_of(group)._is_due()
+    await group.execute_many([ONE] * 40)
+    await until(lambda: (view := view_of(group)) is not None and view.pruned_index > 0)
+    snapshot = (await group.inspect()).snapshot
+    assert snapshot is not None
+    assert snapshot.url == "memory"
 
 
 @pytest.mark.parametrize(("padding", "enabled"), [(1, True), (0, False)])
@@ -237,34 +234,32 @@ async def test_leave_deletes_snapshots(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("leaves", [False, True])
 async def test_log_deletes_its_own_snapshots_but_never_those_of_another_cluster(
-    tmp_path: Path, leaves: bool, caplog: pytest.LogCaptureFixture
+    members: Members, tmp_path: Path, leaves: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The empty log may be a mistake in the configuration. The other log still needs its snapshots."""
     others = await fill(tmp_path, 2)
-    async with Network("test", data_dir=tmp_path) as network:
-        node: Any = network.groups()._node
-        node.data_dir = None  # The data directory would refuse another store.
-        shared = FileSnapshotStore(tmp_path / "snapshots")
-        async with join(network, Probe(), "memory", store=shared) as group:
-            await group.when().online()
-            await group.execute(ONE)
-            await snapshots_of(group).wait_idle()
-            assert files(tmp_path) == others
-            own = await group.snapshot()
-            assert {*files(tmp_path)} == {*others, tmp_path / "snapshots" / own.name}
-            if leaves:
-                await group.leave(end_cluster=True)
+    member = await members.add(**ALONE | Settings(directory=tmp_path))
+    node: Any = member.network.groups()._node
+    node.data_dir = None  # The data directory would refuse another store.
+    shared = FileSnapshotStore(tmp_path / "snapshots")
+    group = await member.start(machine=Probe, storage="memory", snapshots={"store": shared})
+    await group.execute(ONE)
+    await snapshots_of(group).wait_idle()
+    assert files(tmp_path) == others
+    own = await group.snapshot()
+    assert {*files(tmp_path)} == {*others, tmp_path / "snapshots" / own.name}
+    if leaves:
+        await group.leave(end_cluster=True)
+    await member.stop()
     assert files(tmp_path) == others
     assert caplog.text.count(f"{others[0].name} belongs to another cluster") == 1
 
 
-async def test_memory_store_of_application_keeps_snapshots_across_joins(world: World) -> None:
-    node: Any = await world.node()
-    store = open_storage("memory://", peer=node.peer)
+async def test_memory_store_of_application_keeps_snapshots_across_joins(members: Members) -> None:
+    member = await members.add(directory=None, consensus=QUICK)
+    store = open_storage("memory://", peer=member.peer)
     for start in range(2):
-        stage = node.groups.with_key(KEY).with_consensus_config(QUICK)
-        stage = stage.with_state_machine(Counter()).with_snapshots(SnapshotPolicy(keep=1))
-        async with stage.with_log_storage(store).join() as group:
+        async with member.join(storage=store, snapshots={"keep": 1}) as group:
             await group.when().online()
             assert (await group.execute(ONE)).result == start + 1
             await group.snapshot()
@@ -279,16 +274,15 @@ async def test_durable_log_refuses_volatile_snapshot_store(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("reason", ["has no snapshot store", "does not support snapshots"])
 async def test_node_that_cannot_take_snapshots_warns_once(
-    world: World, tmp_path: Path, reason: str, caplog: pytest.LogCaptureFixture
+    members: Members, tmp_path: Path, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node = await world.node()
-    node.snapshots = {"entries": 10}
+    member = await members.add(directory=None, consensus=QUICK)
+    member.node.snapshots = {"entries": 10}
     machine: Counter = NoSnapshots()
     storage = "memory"
     if "store" in reason:
         machine, storage = Counter(), f"sqlite:///{tmp_path}/log.db"
-    stage = node.groups.with_key(KEY).with_consensus_config(QUICK)
-    async with stage.with_state_machine(machine).with_log_storage(storage).join() as group:
+    async with member.join(machine=machine, storage=storage) as group:
         await group.when().online()
         for _ in range(3):
             await group.execute_many([ONE] * 10)

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from fractions import Fraction
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from mosaik import Client, Machine, command, query
+from mosaik import Machine, command, query
 from mosaik.coordination import watch
 from mosaik.errors import CommandFailed
-from mosaik.network import Network
-from tests.replica.snapshots.harness import join
+from tests.replica.snapshots.harness import ALONE
 from tests.state_machine.values.everyday import Stock
-from tests.support.fakes import KEY
+from tests.support.members import Members, Settings
 
 
 class Shares(Machine, name="shares"):
@@ -31,16 +29,18 @@ class Shares(Machine, name="shares"):
 
 
 @pytest.mark.slow
-async def test_value_that_cannot_be_saved_fails_its_command_and_no_snapshot(tmp_path: Path) -> None:
-    async with Network("test", data_dir=tmp_path) as network, join(network, Shares()) as group:
-        await group.execute(Shares.give("secret name", False))
-        with pytest.raises(CommandFailed, match=r"Shares\.parts\[value\].*Fraction"):
-            await group.execute(Shares.give("secret name", True))
-        await group.snapshot()
-        assert "secret" not in repr(await group.inspect())
-    async with Network("test", data_dir=tmp_path) as network, join(network, Shares()) as group:
-        await group.when().online()
-        assert await group.query(Shares.part("secret name")) == 3**100
+async def test_value_that_cannot_be_saved_fails_its_command_and_no_snapshot(
+    members: Members,
+) -> None:
+    member = await members.join(**ALONE | Settings(machine=Shares))
+    group = member.group
+    await group.execute(Shares.give("secret name", False))
+    with pytest.raises(CommandFailed, match=r"Shares\.parts\[value\].*Fraction"):
+        await group.execute(Shares.give("secret name", True))
+    await group.snapshot()
+    assert "secret" not in repr(await group.inspect())
+    group = await member.restart()
+    assert await group.query(Shares.part("secret name")) == 3**100
 
 
 class Feed(Machine, name="feed"):
@@ -59,12 +59,9 @@ class Feed(Machine, name="feed"):
         return {"stock": self.recent[-1], "names": {"a": 1}.keys()}
 
 
-async def test_client_receives_what_the_state_holds_as_results_and_events(tmp_path: Path) -> None:
-    async with (
-        Network("test", data_dir=tmp_path) as network,
-        join(network, Feed()),
-        Client("test", bootstrap=network.addresses, key=KEY, machine=Feed()) as client,
-    ):
+async def test_client_receives_what_the_state_holds_as_results_and_events(members: Members) -> None:
+    member = await members.join(**ALONE | Settings(machine=Feed))
+    async with member.client(Feed()) as client:
         recent = (await client.execute(Feed.add("a", 64))).result
         assert (recent.maxlen, recent[0].used) == (2, 3)
         assert await client.query(Feed.newest()) == {"stock": recent[0], "names": ["a"]}
