@@ -1,16 +1,14 @@
 """A member that a majority has outvoted keeps voting, and lets no state out. No other member is fenced."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
 import pytest
-import pytest_asyncio
 from msgspec.structs import replace
 
-from mosaik import Client, Consistency, Machine, Network, Since, SnapshotPolicy, command, errors
+from mosaik import Consistency, Machine, Since, command, errors
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.force_new.plan import make_plan
 from mosaik.admin.inspect import inspect_store
@@ -18,16 +16,19 @@ from mosaik.admin.repair import repair_stores
 from mosaik.admin.reset import apply_reset, plan_reset
 from mosaik.admin.restore import restore_store
 from mosaik.collections import Dict
-from mosaik.machines import Counter, StateMachine
+from mosaik.machines import Counter
 from mosaik.replica.snapshots import digests
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backup.checked import check_backup
-from mosaik.transport.memory import MemoryHub
 from tests.etcd.support import Failed, connect, members
-from tests.replica.snapshots.harness import ONE, VALUE, AnyGroup, files
+from tests.replica.snapshots.harness import ONE, VALUE, files
 from tests.support.fakes import KEY, fast
+from tests.support.members import AnyGroup, Member, Members, Settings
 from tests.support.probes import driver_of, replica_of, requests_of
 from tests.waiting import until
+
+CONFIG = fast(bootstrap_expect=3, forward_timeout=10, query_timeout=10)
+DURABLE = Settings(network={}, memory_links=True, consensus=CONFIG, snapshots={"keep": 1})
 
 
 @pytest.fixture(autouse=True)
@@ -51,59 +52,25 @@ def tamper(group: AnyGroup, **attributes: object) -> None:
     runner.rows = runner.rows_with(attributes)
 
 
-class Cluster:
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self.hub = MemoryHub()
-        self.networks: dict[int, Network] = {}
-        self.groups: dict[int, AnyGroup] = {}
-        self.storage = "sqlite"
-        self.config = fast(bootstrap_expect=3, forward_timeout=10, query_timeout=10)
-
-    async def network(self, n: int) -> Network:
-        others = [address for each in self.networks.values() for address in each.addresses]
-        self.networks[n] = Network(
-            "test", data_dir=self.root / str(n), transport=self.hub.bind, bootstrap=others
-        )
-        await self.networks[n].start()
-        return self.networks[n]
-
-    async def start(self, n: int, machine: StateMachine[Any, Any, Any] | None = None) -> AnyGroup:
-        stage = (await self.network(n)).groups().with_key(KEY).with_consensus_config(self.config)
-        stage = stage.with_snapshots(SnapshotPolicy(keep=1))
-        self.groups[n] = (
-            stage.with_state_machine(machine or Counter()).with_log_storage(self.storage).join()
-        )
-        return self.groups[n]
-
-    async def form(self, *machines: StateMachine[Any, Any, Any]) -> list[AnyGroup]:
-        groups = [await self.start(*each) for each in enumerate(machines)]
-        for group in groups:
-            await group.when().online()
-        return groups
-
-    async def form_with_fenced(self) -> list[AnyGroup]:
-        """Start three counters at 1, except that member 0 has a snapshot with 7."""
-        groups = await self.form(Counter(), Counter(), Counter())
-        await groups[0].execute(ONE)
-        machine_of(groups[0])._value = 7
-        await groups[0].snapshot()
-        await until(lambda: is_fenced(groups[0]))
-        await groups[1].execute(Counter.Increment(0))
-        return groups
-
-    async def stop(self, *numbers: int) -> None:
-        await asyncio.gather(*(self.networks.pop(n).close() for n in numbers))
-
-    def url(self, n: int | str) -> str:
-        return f"sqlite://{self.root}/{n}/sqlite.db"
+async def rejoin(member: Member) -> AnyGroup:
+    """Start a stopped member without waiting: it may be fenced or lack a quorum."""
+    await member.open()
+    return member.join()
 
 
-@pytest_asyncio.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    await cluster.stop(*cluster.networks)
+async def form_with_fenced(members: Members, storage: str = "sqlite") -> None:
+    """Start three counters at 1, except that member 0 has a snapshot with 7."""
+    await members.form(3, **DURABLE | Settings(storage=storage))
+    odd, healthy, _ = members
+    await odd.group.execute(ONE)
+    odd.machine._value = 7
+    await odd.group.snapshot()
+    await until(lambda: is_fenced(odd.group))
+    await healthy.group.execute(Counter.Increment(0))
+
+
+def url_in(directory: Path) -> str:
+    return f"sqlite://{directory}/sqlite.db"
 
 
 async def assert_serves_nothing(group: AnyGroup, directory: Path) -> None:
@@ -123,104 +90,103 @@ async def assert_serves_nothing(group: AnyGroup, directory: Path) -> None:
 
 
 async def test_leader_without_snapshots_is_fenced_by_time_and_its_client_moves(
-    cluster: Cluster,
+    members: Members, tmp_path: Path
 ) -> None:
-    groups = await cluster.form(Counter(), Counter(), Counter())
-    n, odd = next((n, group) for n, group in enumerate(groups) if group.is_leader)
-    options: Any = {
-        "key": KEY,
-        "bootstrap": cluster.networks[n].addresses,
-        "transport": cluster.hub.bind,
-    }
-    async with Client("test", machine=Counter(), **options) as client:
+    leader, *_ = await members.form(3, **DURABLE)
+    odd = leader.group
+    async with leader.client(Counter()) as client:
         await client.execute(ONE)
         machine_of(odd)._value = 7
         await until(lambda: is_fenced(odd))
         assert await client.query(VALUE, Consistency.WEAK) == 1
         assert (await client.execute(ONE)).result == 2
-    async with Client("test", machine=Counter(), **options) as client:
+    async with leader.client(Counter()) as client:
         assert await client.query(VALUE, Consistency.WEAK) == 2
     await until(lambda: not odd.is_leader)
-    await assert_serves_nothing(odd, cluster.root)
-    assert [*filter(is_fenced, groups)] == [odd]
-    assert not files(cluster.root / str(n))
+    await assert_serves_nothing(odd, tmp_path)
+    assert [*filter(is_fenced, members.groups)] == [odd]
+    assert not files(leader.directory)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb", "rocksdb"])
 async def test_fence_outlasts_restart_and_member_votes_until_reset(
-    cluster: Cluster, storage: str
+    members: Members, tmp_path: Path, storage: str
 ) -> None:
-    cluster.storage = storage
-    await cluster.form_with_fenced()
-    kept = files(cluster.root / "0")
-    await cluster.stop(0)
-    await cluster.groups[1].execute(ONE)
+    await form_with_fenced(members, storage)
+    kept = files(members[0].directory)
+    await members[0].stop()
+    await members[1].group.execute(ONE)
     for n in (1, 2):
-        await cluster.groups[n].query(VALUE)
-        await cluster.groups[n].snapshot()
-    await cluster.stop(2)
-    odd = await cluster.start(0)
-    assert (await cluster.groups[1].execute(ONE)).result == 3
-    await assert_serves_nothing(odd, cluster.root)
-    assert {*kept} <= {*files(cluster.root / "0")}
+        await members[n].group.query(VALUE)
+        await members[n].group.snapshot()
+    await members[2].stop()
+    odd = await rejoin(members[0])
+    assert (await members[1].group.execute(ONE)).result == 3
+    await assert_serves_nothing(odd, tmp_path)
+    assert {*kept} <= {*files(members[0].directory)}
 
-    await cluster.stop(1)  # Only the fenced member can now pass on the last command.
-    assert await (await cluster.start(2)).when().online()
-    assert await cluster.groups[2].query(VALUE) == 3
-    await until(lambda: cluster.groups[2].is_leader)
+    await members[1].stop()  # Only the fenced member can now pass on the last command.
+    assert await (await rejoin(members[2])).when().online()
+    assert await members[2].group.query(VALUE) == 3
+    await until(lambda: members[2].group.is_leader)
 
-    await cluster.start(1)
-    await cluster.stop(0)
+    await rejoin(members[1])
+    await members[0].stop()
     await asyncio.to_thread(
-        lambda: [*apply_reset(plan_reset(storage, data_dir=cluster.root / "0"))]
+        lambda: [*apply_reset(plan_reset(storage, data_dir=members[0].directory))]
     )
-    await (await cluster.start(0)).when().online()
-    assert await cluster.groups[0].query(VALUE) == 3
+    await members[0].start()
+    assert await members[0].group.query(VALUE) == 3
 
 
 @pytest.mark.slow
-async def test_lost_snapshot_is_not_replaced_from_fenced_member(cluster: Cluster) -> None:
-    groups = await cluster.form(Counter(), Counter(), Counter())
+async def test_lost_snapshot_is_not_replaced_from_fenced_member(members: Members) -> None:
+    await members.form(3, **DURABLE)
+    groups = members.groups
     await groups[1].execute(ONE)
     await groups[1].snapshot()
     await groups[0].query(VALUE)
     machine_of(groups[0])._value = 7
     await groups[0].snapshot()
     await until(lambda: is_fenced(groups[0]))
-    await cluster.stop(1, 2)
-    await cluster.stop(0)
-    for file in files(cluster.root / "1"):
+    await asyncio.gather(members[1].stop(), members[2].stop())
+    await members[0].stop()
+    for file in files(members[1].directory):
         file.unlink()
-    await asyncio.to_thread(repair_stores, [cluster.url(0), cluster.url(1)], lambda _: None)
-    assert not files(cluster.root / "1")
-    await cluster.start(0)
-    needy = await cluster.start(1)
+    await asyncio.to_thread(
+        repair_stores, [url_in(members[0].directory), url_in(members[1].directory)], lambda _: None
+    )
+    assert not files(members[1].directory)
+    await rejoin(members[0])
+    needy = await rejoin(members[1])
     await until(lambda: replica_of(needy).state.leader.value is not None)
     await asyncio.sleep(2)
-    assert not files(cluster.root / "1")
-    await cluster.start(2)
+    assert not files(members[1].directory)
+    await rejoin(members[2])
     await needy.when().online()
     assert await needy.query(VALUE) == 1
 
 
 @pytest.mark.slow
-async def test_fenced_store_is_served_only_after_restore_as_new_cluster(cluster: Cluster) -> None:
-    await cluster.form_with_fenced()
-    await cluster.stop(0, 1, 2)
+async def test_fenced_store_is_served_only_after_restore_as_new_cluster(
+    members: Members, tmp_path: Path
+) -> None:
+    await form_with_fenced(members)
+    await members.stop()
 
     def restore() -> None:
         with pytest.raises(errors.ConfigError, match="fenced"):
-            make_plan([cluster.url(0)])
-        backup = back_up_store("sqlite", cluster.root / "backup", data_dir=cluster.root / "0")
+            make_plan([url_in(members[0].directory)])
+        backup = back_up_store("sqlite", tmp_path / "backup", data_dir=members[0].directory)
         contents = check_backup(backup.path)
         for n, new in (3, []), (4, [backup.logs[0].identity.group]):
-            restore_store(contents, "sqlite", data_dir=cluster.root / str(n), new_clusters=new)
-        assert inspect_store(cluster.url(3)).logs[0].fenced
+            restore_store(contents, "sqlite", data_dir=tmp_path / str(n), new_clusters=new)
+        assert inspect_store(url_in(tmp_path / "3")).logs[0].fenced
 
     await asyncio.to_thread(restore)
-    await (await cluster.start(4)).when().online()
-    assert await cluster.groups[4].query(VALUE) == 7
+    restored = await members.start(directory=tmp_path / "4")
+    assert await restored.group.query(VALUE) == 7
 
 
 class Stock(Machine, name="stock"):
@@ -237,23 +203,25 @@ class Stock(Machine, name="stock"):
 
 
 @pytest.mark.slow
-async def test_command_that_only_fenced_state_accepts_stops_no_member(cluster: Cluster) -> None:
-    odd, healthy, _ = await cluster.form(Stock(), Stock(), Stock())
+async def test_command_that_only_fenced_state_accepts_stops_no_member(members: Members) -> None:
+    await members.form(3, **DURABLE | Settings(machine=Stock))
+    odd, healthy, _ = members.groups
     tamper(odd, count=5)
     await until(lambda: is_fenced(odd) and not odd.is_leader)
     for _ in range(2):
         with pytest.raises(errors.CommandFailed):
             await healthy.execute(Stock.share())
-        await cluster.stop(0)
-        await cluster.start(0, Stock())
+        await members[0].stop()
+        await rejoin(members[0])
         await asyncio.sleep(1)
     assert (await healthy.execute(Stock.add())).result == 1
 
 
 @pytest.mark.slow
-async def test_commands_in_flight_end_without_result(cluster: Cluster) -> None:
-    odd, *_ = await cluster.form(Counter(), Counter(), Counter())
-    await cluster.stop(1)
+async def test_commands_in_flight_end_without_result(members: Members) -> None:
+    await members.form(3, **DURABLE)
+    odd, *_ = members.groups
+    await members[1].stop()
     sent = odd.execute(ONE)
     while not requests_of(odd)._in_flight.count:
         await asyncio.sleep(0)
@@ -282,10 +250,11 @@ async def test_etcd_port_and_watches_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_collection_refuses_local_reads(cluster: Cluster) -> None:
+async def test_collection_refuses_local_reads(members: Members) -> None:
+    for _ in range(3):
+        await members.add(**DURABLE)
     odd, healthy, _ = handles = [
-        Dict.writer(await cluster.network(n), "d", str, int, key=KEY, consensus=cluster.config)
-        for n in range(3)
+        Dict.writer(each.network, "d", str, int, key=KEY, consensus=CONFIG) for each in members
     ]
     await odd.when().online()
     await odd.insert("a", 1)
@@ -304,13 +273,13 @@ async def test_collection_refuses_local_reads(cluster: Cluster) -> None:
     ("voters", "count", "wrong"), [(1, 2, [0]), (2, 2, [0]), (4, 4, [0, 1]), (2, 4, [0, 2, 3])]
 )
 async def test_no_member_is_fenced_without_majority_of_two_voters(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture, voters: int, count: int, wrong: list[int]
+    members: Members, caplog: pytest.LogCaptureFixture, voters: int, count: int, wrong: list[int]
 ) -> None:
-    cluster.config = fast(bootstrap_expect=voters, max_voters=voters)
-    groups = await cluster.form(*(Counter() for _ in range(voters)))
-    for n in range(voters, count):
-        groups.append(await cluster.start(n))
-        await groups[n].when().online()
+    config = fast(bootstrap_expect=voters, max_voters=voters)
+    await members.form(voters, **DURABLE | Settings(consensus=config))
+    for _ in range(voters, count):
+        await members.start()
+    groups = members.groups
     # They diverge at a new index. At the current one, the voters may have agreed already.
     for n in wrong:
         machine_of(groups[n]).apply = Counter().apply
@@ -320,7 +289,7 @@ async def test_no_member_is_fenced_without_majority_of_two_voters(
 
 
 @pytest.mark.slow
-async def test_member_with_renamed_class_is_not_fenced(cluster: Cluster) -> None:
+async def test_member_with_renamed_class_is_not_fenced(members: Members) -> None:
     def shelf(name: str) -> Any:
         item: Any = make_dataclass(name, [("size", int)], frozen=True)
 
@@ -334,7 +303,10 @@ async def test_member_with_renamed_class_is_not_fenced(cluster: Cluster) -> None
 
         return Shelf()
 
-    groups = await cluster.form(shelf("Box"), shelf("Box"), shelf("Crate"))
+    for name in ("Box", "Box", "Crate"):
+        await members.add(**DURABLE | Settings(machine=shelf(name)))
+    await members.form(3)
+    groups = members.groups
     put: Any = machine_of(groups[0]).__class__.put()
     await groups[0].execute(put)
     await asyncio.sleep(2)
@@ -343,7 +315,7 @@ async def test_member_with_renamed_class_is_not_fenced(cluster: Cluster) -> None
 
 
 @pytest.mark.slow
-async def test_upgrade_that_extends_emitted_record_fences_no_member(cluster: Cluster) -> None:
+async def test_upgrade_that_extends_emitted_record_fences_no_member(members: Members) -> None:
     def shop(version: int) -> Any:
         fields: list[Any] = [("size", int), ("note", Annotated[str, Since(2)], "")]
         order: Any = make_dataclass("Order", fields[:version], frozen=True)
@@ -357,17 +329,15 @@ async def test_upgrade_that_extends_emitted_record_fences_no_member(cluster: Clu
 
         return Shop()
 
-    await cluster.form(shop(1), shop(1), shop(1))
-    groups = cluster.groups
-    await groups[0].execute(machine_of(groups[0]).__class__.place())
-    await groups[0].snapshot()  # The others will take the event from their logs.
-    for n in range(3):
-        await cluster.stop(n)
-        await (await cluster.start(n, shop(2))).when().online()
+    await members.form(3, **DURABLE | Settings(machine=lambda: shop(1)))
+    await members[0].group.execute(machine_of(members[0].group).__class__.place())
+    await members[0].group.snapshot()  # The others will take the event from their logs.
+    for member in members:
+        await member.restart(machine=shop(2))
     await asyncio.sleep(2)
-    assert not any(map(is_fenced, groups.values()))
-    tamper(groups[0], count=5)
-    await until(lambda: is_fenced(groups[0]))
+    assert not any(map(is_fenced, members.groups))
+    tamper(members[0].group, count=5)
+    await until(lambda: is_fenced(members[0].group))
 
 
 class Bell(Machine, name="bell"):
@@ -378,15 +348,14 @@ class Bell(Machine, name="bell"):
         self.emit("rang", 1)
 
 
-async def restart_from_snapshots(cluster: Cluster, machine: type[Bell]) -> None:
-    await cluster.form(machine(), machine(), machine())
-    await cluster.groups[0].execute(machine.ring())
-    runners = [machine_of(each)._mosaik_runner for each in cluster.groups.values()]
+async def restart_from_snapshots(members: Members, machine: type[Bell]) -> None:
+    await members.form(3, **DURABLE | Settings(machine=machine))
+    await members[0].group.execute(machine.ring())
+    runners = [machine_of(each)._mosaik_runner for each in members.groups]
     await until(lambda: all(each.history.revision for each in runners))
-    for n in range(3):
-        await cluster.groups[n].snapshot()
-        await cluster.stop(n)
-        await (await cluster.start(n, machine())).when().online()
+    for member in members:
+        await member.group.snapshot()
+        await member.restart()
 
 
 def alter_newest_event(group: AnyGroup) -> None:
@@ -394,11 +363,11 @@ def alter_newest_event(group: AnyGroup) -> None:
     events[-1] = replace(events[-1], value=b"\x02")
 
 
-async def test_member_whose_events_differ_is_fenced(cluster: Cluster) -> None:
-    await restart_from_snapshots(cluster, Bell)
-    alter_newest_event(cluster.groups[0])
-    await until(lambda: is_fenced(cluster.groups[0]))
-    assert not any(is_fenced(cluster.groups[n]) for n in (1, 2))
+async def test_member_whose_events_differ_is_fenced(members: Members) -> None:
+    await restart_from_snapshots(members, Bell)
+    alter_newest_event(members[0].group)
+    await until(lambda: is_fenced(members[0].group))
+    assert not any(is_fenced(members[n].group) for n in (1, 2))
 
 
 @dataclass(frozen=True)
@@ -419,18 +388,16 @@ class Accounts(Machine, name="accounts"):
 
 @pytest.mark.slow
 async def test_restored_member_with_stored_constant_is_fenced_only_for_other_values(
-    cluster: Cluster,
+    members: Members,
 ) -> None:
-    await cluster.form(Accounts(), Accounts(), Accounts())
-    groups = cluster.groups
-    await groups[0].execute(Accounts.sign_up(1))
-    await groups[0].snapshot()
-    await cluster.stop(0)
-    await (await cluster.start(0, Accounts())).when().online()
-    await groups[0].execute(Accounts.sign_up(2))
+    await members.form(3, **DURABLE | Settings(machine=Accounts))
+    await members[0].group.execute(Accounts.sign_up(1))
+    await members[0].group.snapshot()
+    await members[0].restart()
+    await members[0].group.execute(Accounts.sign_up(2))
     await asyncio.sleep(2)
-    await asyncio.gather(*(it.snapshot() for it in groups.values()))
+    await asyncio.gather(*(it.snapshot() for it in members.groups))
     await asyncio.sleep(2)
-    assert not any(map(is_fenced, groups.values()))
-    tamper(groups[0], plans={1: Plan(["other"]), 2: FREE})
-    await until(lambda: is_fenced(groups[0]))
+    assert not any(map(is_fenced, members.groups))
+    tamper(members[0].group, plans={1: Plan(["other"]), 2: FREE})
+    await until(lambda: is_fenced(members[0].group))

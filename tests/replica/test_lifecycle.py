@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from mosaik import ConsensusConfig
 from mosaik.consensus import step
 from mosaik.errors import (
     ApplyError,
@@ -26,21 +28,25 @@ from mosaik.replica.bonds.bond import BondTable
 from mosaik.replica.driver import Driver
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.requests.outcomes import InFlight
-from tests.groups.counters import CounterGroup, close_all, join
-from tests.replica.log.store_faults import Fault, formed
-from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.replica.log.store_faults import Fault
+from tests.support.fakes import FakeStore, fast
+from tests.support.members import DISKLESS, AnyGroup, Members
 from tests.support.probes import port_of, replica_of
 from tests.waiting import turns, until
 
 
+@pytest.fixture
+def members(members: Members) -> Members:
+    members.defaults.update(DISKLESS)
+    return members
+
+
 @pytest.mark.parametrize("where", ["in the core", "in the driver"])
 async def test_internal_error_ends_group_at_once(
-    world: World, monkeypatch: pytest.MonkeyPatch, where: str
+    members: Members, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
     """A core that stopped halfway through a step must not step again or keep leading."""
-    node = await world.node()
-    group = join(node)
-    await group.when().online()
+    group = (await members.start()).group
 
     def broken(*_: Any) -> None:
         raise IndexError("planted by the test")
@@ -57,14 +63,10 @@ async def test_internal_error_ends_group_at_once(
     with pytest.raises(GroupTerminated):
         await ended
     assert not group.is_leader
-    await group.close()
 
 
-async def test_group_that_ends_during_backoff_does_not_reopen_store(
-    world: World,
-) -> None:
-    group = join(await world.node())
-    await group.when().online()
+async def test_group_that_ends_during_backoff_does_not_reopen_store(members: Members) -> None:
+    group = (await members.start()).group
     running = replica_of(group)
     running._on_storage_error(StoragePoisoned("planted by the test"))
     await until(lambda: running.opened is None)
@@ -73,24 +75,21 @@ async def test_group_that_ends_during_backoff_does_not_reopen_store(
     assert running.task.done()
 
 
-def test_keyboard_interrupt_during_step_ends_group(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keyboard_interrupt_during_step_ends_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Ctrl-C arrives between a step and its write. The loop then runs again, as in a notebook."""
     loop = asyncio.new_event_loop()
-    world = World()
+    members = Members(tmp_path)
 
     def interrupted(*_: Any) -> None:
         monkeypatch.undo()
         raise KeyboardInterrupt
 
-    async def begin() -> CounterGroup:
-        group = join(await world.node())
-        await group.when().online()
-        return group
-
-    async def submit(group: CounterGroup) -> None:
+    async def submit(group: AnyGroup) -> None:
         await group.execute(Counter.Increment(1))
 
-    group = loop.run_until_complete(begin())
+    group = loop.run_until_complete(members.start(**DISKLESS)).group
     monkeypatch.setattr(Driver, "_perform_effects", interrupted)
     pending = loop.create_task(submit(group))
     with pytest.raises(KeyboardInterrupt):
@@ -98,7 +97,7 @@ def test_keyboard_interrupt_during_step_ends_group(monkeypatch: pytest.MonkeyPat
     with pytest.raises(GroupTerminated) as error:
         loop.run_until_complete(submit(group))
     assert isinstance(error.value.__cause__, InternalError)
-    loop.run_until_complete(world.close())
+    loop.run_until_complete(members.world.close())
     assert isinstance(pending.exception(), GroupTerminated)
     loop.close()
 
@@ -107,13 +106,12 @@ def test_keyboard_interrupt_during_step_ends_group(monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize("origin", ["mosaik", "machine", "machine cancelled"])
 @pytest.mark.parametrize("replayed", [False, True])
 async def test_error_in_later_apply_turn_ends_group(
-    world: World, monkeypatch: pytest.MonkeyPatch, origin: str, replayed: bool
+    members: Members, monkeypatch: pytest.MonkeyPatch, origin: str, replayed: bool
 ) -> None:
     """Later turns, and turns after a read from the store, are guarded like the first."""
     monkeypatch.setattr(applier, "SLICE", 0.0)
-    node, store = await world.node(), FakeStore()
-    group = join(node, store, fast(bootstrap_expect=1))
-    await group.when().online()
+    member = await members.start(consensus=fast(bootstrap_expect=1))
+    group = member.group
     if replayed:
         await group.execute_many([Counter.Increment(1)] * 900)
         await group.close()
@@ -138,7 +136,7 @@ async def test_error_in_later_apply_turn_ends_group(
     else:
         monkeypatch.setattr(Counter, "apply", machine_bug)
     if replayed:
-        group = join(node, store, fast(bootstrap_expect=1))
+        group = member.join()
     waiting = group.when().committed().reaches(10_000)
 
     async def use() -> None:
@@ -151,16 +149,14 @@ async def test_error_in_later_apply_turn_ends_group(
     assert isinstance(error.value.__cause__, InternalError if origin == "mosaik" else ApplyError)
     with pytest.raises(GroupTerminated):
         await waiting
-    await group.close()
 
 
 async def test_machine_error_is_reported_before_store_has_closed(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Callers must not be told to retry while the store is still closing."""
-    node, store = await world.node(), FakeStore()
-    group = join(node, store, fast(bootstrap_expect=1))
-    await group.when().online()
+    member = await members.start(consensus=fast(bootstrap_expect=1))
+    group = member.group
     await group.execute(Counter.Increment(1))
     await group.close()
 
@@ -176,7 +172,7 @@ async def test_machine_error_is_reported_before_store_has_closed(
 
     monkeypatch.setattr(Counter, "apply", fails)
     monkeypatch.setattr(OpenedLog, "close", close_late)
-    group = join(node, store, fast(bootstrap_expect=1))
+    group = member.join()
     await failed.wait()
 
     async def submit() -> None:
@@ -188,43 +184,39 @@ async def test_machine_error_is_reported_before_store_has_closed(
     with pytest.raises(GroupTerminated) as error:
         await submission
     assert isinstance(error.value.__cause__, ApplyError)
-    await group.close()
 
 
 async def test_leave_raises_when_log_cannot_be_deleted(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, _, groups = await formed(world)
+    _, leaving, _ = await members.form(3)
 
     async def full(_: OpenedLog) -> None:
         raise StorageFull("planted by the test")
 
     monkeypatch.setattr(OpenedLog, "delete", full)
-    leaving = next(group for group in groups if not group.is_leader)
     with pytest.raises(StorageUnavailable, match="mosaik log reset") as error:
-        await leaving.leave()
+        await leaving.group.leave()
     assert isinstance(error.value.__cause__, StorageFull)
-    await close_all(groups)
 
 
-async def test_leave_interrupted_by_store_failure_is_outcome_unknown(world: World) -> None:
-    _, stores, groups = await formed(world)
-    other = next(i for i, group in enumerate(groups) if not group.is_leader)
-    stores[other].gate.clear()
-    asked = asyncio.ensure_future(groups[other].leave())
+async def test_leave_interrupted_by_store_failure_is_outcome_unknown(members: Members) -> None:
+    _, other, _ = await members.form(3)
+    store: FakeStore = other.storage
+    store.gate.clear()
+    asked = asyncio.ensure_future(other.group.leave())
     await turns()
-    Fault(stores[other], StoragePoisoned)
-    stores[other].fail = lambda batch: StoragePoisoned("planted by the test")
-    replica_of(groups[other]).release_store(StoragePoisoned("planted"))
-    stores[other].gate.set()
+    Fault(store, StoragePoisoned)
+    store.fail = lambda batch: StoragePoisoned("planted by the test")
+    replica_of(other.group).release_store(StoragePoisoned("planted"))
+    store.gate.set()
     with pytest.raises(OutcomeUnknown, match="it may still happen"):
         await asked
-    stores[other].fail = lambda batch: None
-    await close_all(groups)
+    store.fail = lambda batch: None
 
 
 async def test_machine_error_stays_cause_when_closing_store_fails(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the store's error counted as the cause, the store would be reopened."""
     closed: list[OpenedLog] = []
@@ -241,10 +233,7 @@ async def test_machine_error_stays_cause_when_closing_store_fails(
         def apply(self, command: Any, context: Any) -> Any:
             raise ValueError("bad luck")
 
-    node = await world.node()
-    stage = node.groups.with_key(KEY).with_state_machine(Bad())
-    group = stage.with_log_storage(FakeStore()).with_consensus_config(fast()).join()
-    await group.when().online()
+    group = (await members.start(machine=Bad)).group
     with pytest.raises(GroupTerminated, match="bad luck"):
         await group.execute(Counter.Increment(1))
     await asyncio.wait_for(group.close(), 5)
@@ -252,11 +241,9 @@ async def test_machine_error_stays_cause_when_closing_store_fails(
 
 
 @pytest.mark.slow
-async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> None:
-    node = await world.node()
-    store = FakeStore()
-    group = join(node, store, fast(forward_timeout=0.3))
-    await group.when().online()
+async def test_commands_fail_with_reason_while_disk_is_full(members: Members) -> None:
+    member = await members.start(consensus=fast(forward_timeout=0.3))
+    group, store = member.group, member.storage
     full = Fault(store, StorageFull, times=1_000_000)
     taken = group.execute(Counter.Increment(1))
     await full.hit.wait()
@@ -268,90 +255,77 @@ async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> Non
     full.left = 0
     await group.when().online()
     assert (await group.execute(Counter.Increment(1))).result == 2  # The unknown one was applied.
-    await group.close()
 
 
 @pytest.mark.slow
-async def test_quorum_restored_resolves_after_store_was_reopened(
-    world: World,
-) -> None:
-    nodes, _, groups = await formed(world)
-    cut = next(i for i, group in enumerate(groups) if not group.is_leader)
-    for i, node in enumerate(nodes):
-        if i != cut:
-            world.hub.separate(nodes[cut].peer, node.peer)
-    await groups[cut].when().quorum_lost()
-    replica_of(groups[cut])._on_storage_error(StoragePoisoned("planted by the test"))
-    world.hub.heal()
-    await groups[cut].when().online()
-    await groups[cut].when().quorum_restored()
-    await close_all(groups)
+async def test_quorum_restored_resolves_after_store_was_reopened(members: Members) -> None:
+    _, cut, _ = await members.form(3)
+    for member in members:
+        if member is not cut:
+            members.world.hub.separate(cut.peer, member.peer)
+    await cut.group.when().quorum_lost()
+    replica_of(cut.group)._on_storage_error(StoragePoisoned("planted by the test"))
+    members.world.hub.heal()
+    await cut.group.when().online()
+    await cut.group.when().quorum_restored()
 
 
-async def test_join_while_last_handle_closes_starts_new_run(world: World) -> None:
-    nodes, stores, groups = await formed(world)
-    leader = next(i for i, group in enumerate(groups) if group.is_leader)
-    closing = asyncio.ensure_future(groups[leader].close())
+async def test_join_while_last_handle_closes_starts_new_run(members: Members) -> None:
+    leader, *_ = await members.form(3)
+    closing = asyncio.ensure_future(leader.group.close())
     await turns()
-    second = join(nodes[leader], stores[leader], fast(bootstrap_expect=3))
+    second = leader.join()
     await closing
-    groups[leader] = second
     await second.when().online()
     assert (await second.execute(Counter.Increment(1))).result == 1
-    await close_all(groups)
 
 
-async def test_rejoin_resets_machine_before_replay(world: World) -> None:
+async def test_rejoin_resets_machine_before_replay(members: Members) -> None:
     """Each run replays the whole log into a machine that still holds the previous run's state."""
-    node, counter = await world.node(), Counter()
+    counter = Counter()
     counter.apply(Counter.Increment(100), ApplyContext(Cursor(), 0, b""))  # Before any join.
-    stage = node.groups.with_key(KEY).with_state_machine(counter).with_log_storage(FakeStore())
-    builder = stage.with_consensus_config(fast(bootstrap_expect=1))
+    member = await members.add(machine=counter, consensus=fast(bootstrap_expect=1))
     for expected in (5, 10, 15):
-        async with builder.join() as group:
+        async with member.join() as group:
             await group.when().online()
             assert (await group.execute(Counter.Increment(5))).result == expected
 
 
-async def test_error_in_reset_ends_group_and_names_machine(world: World) -> None:
+async def test_error_in_reset_ends_group_and_names_machine(members: Members) -> None:
     class Stubborn(Counter):
         def reset(self) -> None:
             raise LookupError("planted by the test")
 
-    stage = (await world.node()).groups.with_key(KEY).with_state_machine(Stubborn())
-    async with stage.with_log_storage(FakeStore()).join() as group:
-        with pytest.raises(GroupTerminated, match=r"Stubborn raised LookupError in reset\(\)"):
-            await group.when().online()
+    group = (await members.join(machine=Stubborn, consensus=ConsensusConfig())).group
+    with pytest.raises(GroupTerminated, match=r"Stubborn raised LookupError in reset\(\)"):
+        await group.when().online()
 
 
-async def test_second_close_waits_for_end_after_first_was_cancelled(world: World) -> None:
-    _, stores, groups = await formed(world)
-    leader = next(i for i, group in enumerate(groups) if group.is_leader)
-    stores[leader].gate.clear()
-    pending = groups[leader].feed(Counter.Increment(1))
-    first = asyncio.ensure_future(groups[leader].close())
+async def test_second_close_waits_for_end_after_first_was_cancelled(members: Members) -> None:
+    leader, *_ = await members.form(3)
+    leader.storage.gate.clear()
+    pending = leader.group.feed(Counter.Increment(1))
+    first = asyncio.ensure_future(leader.group.close())
     await turns()
     first.cancel()
     await asyncio.wait([first])
-    second = asyncio.ensure_future(groups[leader].close())
+    second = asyncio.ensure_future(leader.group.close())
     await turns(10)
     assert not second.done(), "the store is still open"
-    stores[leader].gate.set()
+    leader.storage.gate.set()
     await second
-    assert replica_of(groups[leader]).task.done()
+    assert replica_of(leader.group).task.done()
     await asyncio.gather(pending, return_exceptions=True)
-    await close_all(groups)
 
 
 @pytest.mark.slow
-async def test_leave_that_timed_out_ends_group_when_removal_commits(world: World) -> None:
-    nodes, stores, groups = await formed(world)
-    leaving = next(i for i, group in enumerate(groups) if not group.is_leader)
-    group = groups[leaving]
-    world.hub.isolate(nodes[leaving].peer)
+async def test_leave_that_timed_out_ends_group_when_removal_commits(members: Members) -> None:
+    _, leaving, _ = await members.form(3)
+    group = leaving.group
+    members.world.hub.isolate(leaving.peer)
     with pytest.raises(OutcomeUnknown, match="leave: no reply"):
         await group.leave()
-    world.hub.heal()
+    members.world.hub.heal()
 
     async def repeat() -> None:
         while True:  # A held command may be applied before the removal.
@@ -360,12 +334,11 @@ async def test_leave_that_timed_out_ends_group_when_removal_commits(world: World
     with pytest.raises(GroupTerminated, match="the node left it"):
         await asyncio.wait_for(repeat(), 10)
     await group.close()
-    assert stores[leaving].deletions == 1
-    await close_all(groups)
+    assert leaving.storage.deletions == 1
 
 
 async def test_driver_stops_before_log_is_deleted(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A write to the deleted log could fail a transaction that another group shares."""
     running: list[bool] = []
@@ -376,24 +349,22 @@ async def test_driver_stops_before_log_is_deleted(
         await delete(opened)
 
     monkeypatch.setattr(OpenedLog, "delete", watched)
-    group = join(await world.node())
-    await group.when().online()
+    group = (await members.start()).group
     await group.leave(end_cluster=True)
     assert running == [False]
 
 
 @pytest.mark.slow
-async def test_pending_remove_and_leave_fail_when_group_closes(world: World) -> None:
-    nodes, _, groups = await formed(world)
-    world.hub.isolate(nodes[0].peer)
-    requests = groups[0]._requests
-    removal = asyncio.ensure_future(groups[0].remove(nodes[1].peer))
+async def test_pending_remove_and_leave_fail_when_group_closes(members: Members) -> None:
+    await members.form(3)
+    members.world.hub.isolate(members[0].peer)
+    requests = members[0].group._requests
+    removal = asyncio.ensure_future(members[0].group.remove(members[1].peer))
     await until(lambda: bool(requests._reads._batches))
-    leaving = asyncio.ensure_future(groups[0].leave())
+    leaving = asyncio.ensure_future(members[0].group.leave())
     await until(lambda: bool(requests._changes))
-    await groups[0].close()
+    await members[0].group.close()
     for asked in (removal, leaving):
         with pytest.raises(GroupTerminated):
             await asked
-    world.hub.heal()
-    await close_all(groups[1:])
+    members.world.hub.heal()

@@ -13,24 +13,20 @@ import pytest
 from mosaik import (
     ApplyError,
     BatchRejected,
-    Client,
     CommandFailed,
     Consistency,
     GroupTerminated,
     Machine,
-    Network,
     Rejected,
     command,
     query,
 )
 from mosaik.coordination import watch
-from mosaik.machines import ApplyContext, Counter, StateMachine
+from mosaik.machines import ApplyContext, Counter
 from mosaik.testing import Cluster, assert_replicas_agree
-from tests.groups.counters import close_all
-from tests.replica.snapshots import harness
-from tests.replica.snapshots.harness import AnyGroup, running
+from tests.replica.snapshots.harness import ALONE, running
 from tests.replica.troubles import problems_of
-from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.members import DISKLESS, Members, Settings
 from tests.support.probes import counters_of, machine_host_of
 from tests.waiting import turns, until
 
@@ -187,14 +183,13 @@ async def test_command_failed_from_a_state_machine_stays_a_result(tmp_path: Path
 
 @pytest.mark.slow
 async def test_retry_with_the_key_of_a_failed_command_takes_effect_once_with_fixed_code(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
+    member = await members.add(**ALONE)
     for machine in (Ledger(), Ledger(), Fixed(), Fixed()):
-        async with (
-            Network("test", data_dir=tmp_path, listen="127.0.0.1:0") as network,
-            harness.join(network, machine) as group,
-            Client("test", bootstrap=network.addresses, key=KEY, machine=machine) as client,
-        ):
+        await member.open()
+        group = member.join(machine=machine)
+        async with member.client(machine) as client:
             for handle in (client, group):
                 call = handle.execute(Ledger.divide(0), idempotency_key="once")
                 await (call if isinstance(machine, Fixed) else fails(call))
@@ -205,6 +200,7 @@ async def test_retry_with_the_key_of_a_failed_command_takes_effect_once_with_fix
                 with pytest.raises(BatchRejected) as error:
                     await client.execute_many([Ledger.divide(0)] * 2)
                 assert [type(each) for each in error.value.results] == [CommandFailed] * 2
+        await member.stop()
 
 
 async def test_exception_that_cannot_be_printed_fails_only_its_command(tmp_path: Path) -> None:
@@ -249,54 +245,39 @@ async def test_state_machine_that_raises_stops_at_every_start_until_it_is_fixed(
 # -- three nodes ------------------------------------------------------------------------------------
 
 MODULE, ROOT = "tests.replica.apply.test_failures", Path(__file__).parents[3]
-CONFIG = fast(bootstrap_expect=3, election_timeout=1.0, forward_timeout=10.0, query_timeout=10.0)
-
-
-def join(node: FakeNode, store: FakeStore, machine: StateMachine[Any, Any, Any]) -> AnyGroup:
-    stage = node.groups.with_key(KEY).with_state_machine(machine)
-    return stage.with_log_storage(store).with_consensus_config(CONFIG).join()
-
-
-async def three(world: World) -> list[tuple[FakeNode, FakeStore, AnyGroup]]:
-    """Return the leader and two followers, which have all applied one command."""
-    parts = [(await world.node(), FakeStore()) for _ in range(3)]
-    members = [(node, store, join(node, store, Ledger())) for node, store in parts]
-    for _, _, group in members:
-        await group.when().online()
-    await members[0][2].execute(Ledger.divide(1))
-    for _, _, group in members:
-        await group.query(Ledger.all())
-    return sorted(members, key=lambda each: not each[2].is_leader)
+PATIENT = DISKLESS | Settings(consensus={"forward_timeout": 10.0, "query_timeout": 10.0})
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarted", [0, 1], ids=["leader", "follower"])
 async def test_graceful_restart_under_failing_commands_halts_nothing(
-    world: World, restarted: int
+    members: Members, restarted: int
 ) -> None:
-    members = await three(world)
-    (node, store, group), other = members[restarted], members[2][2]
+    leader_first = await members.form(3, **PATIENT | Settings(machine=Ledger))
+    await members[0].group.execute(Ledger.divide(1))
+    for group in members.groups:
+        await group.query(Ledger.all())
+    member, other = leader_first[restarted], leader_first[2].group
     calls = [other.execute(Ledger.divide(by)) for by in (0, 0, 2, 0) * 3]
     await turns(20)
-    await group.close()
+    await member.stop()
     await fails(other.execute(Ledger.divide(0)))
-    group = join(node, store, Ledger())
+    group = member.join()
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     assert [isinstance(each, CommandFailed) for each in outcomes] == [True, True, False, True] * 3
     await group.when().online()
     assert await group.query(Ledger.all()) == [1, 2, 2, 2]
-    await close_all([group, *(each for _, _, each in members)])
 
 
-async def test_state_machine_that_raises_on_one_replica_stops_only_that_one(world: World) -> None:
-    machines = Brittle(), Counter(), Counter()
-    groups = [join(await world.node(), FakeStore(), each) for each in machines]
-    for group in groups:
-        await group.when().online()
+async def test_state_machine_that_raises_on_one_replica_stops_only_that_one(
+    members: Members,
+) -> None:
+    await members.add(**PATIENT | Settings(machine=Brittle))
+    await members.form(3, **PATIENT)
+    groups = members.groups
     await groups[2].execute(Counter.Increment(13))
     await stops(groups[0].when().committed().reaches(1000))
     assert (await groups[2].execute(Counter.Increment(1))).result == 14
-    await close_all(groups)
 
 
 @pytest.mark.real_time

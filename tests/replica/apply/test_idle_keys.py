@@ -1,4 +1,7 @@
-"""A group that gets no commands frees its expired keys, and then stays idle."""
+"""A group that gets no commands frees its expired keys, and then stays idle.
+
+The group runs in the simulator, so that the keys can be counted at exact times.
+"""
 
 from typing import Any
 

@@ -7,7 +7,7 @@ import pytest
 from pydantic import BaseModel, Field
 
 from mosaik import IdempotencyConflict, Machine, command
-from tests.client.member import member
+from tests.support.members import SERVING, Members, Settings
 
 
 @dataclass
@@ -27,10 +27,11 @@ class Shop(Machine, name="shop"):
     def place(self, order: Order | None) -> None: ...
 
 
-async def test_conflict_names_the_usual_cause_and_the_generated_fields() -> None:
-    async with member(Shop()) as node, node.client(Shop()) as client:
+async def test_conflict_names_the_usual_cause_and_the_generated_fields(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    async with member.client(Shop()) as client:
         await client.execute(Shop.place(Order(lines=[Line()])), idempotency_key="k")
-        for caller in node.group, client:
+        for caller in member.group, client:
             with pytest.raises(IdempotencyConflict, match=r"value: Line\.id, Order\.id$"):
                 await caller.execute(Shop.place(Order(lines=[Line()])), idempotency_key="k")
             with pytest.raises(IdempotencyConflict, match=r"Usually a retry .* new command$"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 from pathlib import Path
 from typing import Any
@@ -17,50 +16,46 @@ from mosaik.machines import ApplyContext, Counter, Map, StateMachine
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.replica.requests.command_codec import VALIDATED_PER_TURN, CommandCodec
-from tests.groups.counters import close_all, formed, join
-from tests.support.fakes import FAST, KEY, FakeStore, World, fast
+from tests.support.members import DISKLESS, AnyMachine, Members
 
 
-async def test_invalid_command_is_refused_at_call(world: World) -> None:
-    node = await world.node()
-    async with join(node) as group:
-        await group.when().online()
-        wrong: Any = "not a counter's command"
-        with pytest.raises(CodecError, match="not a command of Counter"):
-            group.execute(wrong)
-        with pytest.raises(CodecError):
-            group.execute(Counter.Increment(object()))  # type: ignore[arg-type]  # deliberately invalid
-        with pytest.raises(CodecError):
-            group.execute(Counter.Increment(2**80))
-        with pytest.raises(ConfigError):
-            group.execute_many([])
-        assert (await group.execute(Counter.Increment(1))).result == 1
+@pytest.fixture
+def members(members: Members) -> Members:
+    members.defaults.update(DISKLESS)
+    return members
 
 
-async def test_oversized_command_is_refused_at_call(world: World) -> None:
-    node = await world.node()
+async def test_invalid_command_is_refused_at_call(members: Members) -> None:
+    group = (await members.start()).group
+    wrong: Any = "not a counter's command"
+    with pytest.raises(CodecError, match="not a command of Counter"):
+        group.execute(wrong)
+    with pytest.raises(CodecError):
+        group.execute(Counter.Increment(object()))  # type: ignore[arg-type]  # deliberately invalid
+    with pytest.raises(CodecError):
+        group.execute(Counter.Increment(2**80))
+    with pytest.raises(ConfigError):
+        group.execute_many([])
+    assert (await group.execute(Counter.Increment(1))).result == 1
+
+
+async def test_oversized_command_is_refused_at_call(members: Members) -> None:
     machine: Map[str, str] = Map(str, str)
-    stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
-    async with stage.with_log_storage(FakeStore()).join() as group:
-        with pytest.raises(FrameTooLarge, match="replicate a reference"):
-            group.execute(Map.Insert("k", "v" * MAX_ENTRY_SIZE))
+    group = (await members.join(machine=machine)).group
+    with pytest.raises(FrameTooLarge, match="replicate a reference"):
+        group.execute(Map.Insert("k", "v" * MAX_ENTRY_SIZE))
 
 
 @pytest.mark.slow
-async def test_mutation_after_call_does_not_reach_log(world: World) -> None:
+async def test_mutation_after_call_does_not_reach_log(members: Members) -> None:
     """This holds even for the last command of a long batch, which is validated later."""
-    node = await world.node()
     machine: Map[int, list[int]] = Map(int, list[int])
-    stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
-    async with stage.with_log_storage(FakeStore()).join() as group:
-        await group.when().online()
-        value = [1]
-        pending = group.execute_many(
-            [Map.Insert(key, value) for key in range(3 * VALIDATED_PER_TURN)]
-        )
-        value.append(2)
-        await pending
-        assert await group.query(Map.Get(3 * VALIDATED_PER_TURN - 1)) == [1]
+    group = (await members.start(machine=machine)).group
+    value = [1]
+    pending = group.execute_many([Map.Insert(key, value) for key in range(3 * VALIDATED_PER_TURN)])
+    value.append(2)
+    await pending
+    assert await group.query(Map.Get(3 * VALIDATED_PER_TURN - 1)) == [1]
 
 
 ANYTHING: Any = Any
@@ -115,21 +110,13 @@ class TypedCounter(Counter):
 )
 @pytest.mark.parametrize("before", [0, VALIDATED_PER_TURN])
 async def test_command_that_would_decode_as_other_type_is_refused(
-    world: World,
-    machine: StateMachine[Any, Any, Any],
-    good: Any,
-    wrong: Any,
-    reason: str,
-    before: int,
+    members: Members, machine: AnyMachine, good: Any, wrong: Any, reason: str, before: int
 ) -> None:
     """Otherwise replicas would apply and acknowledge a different command."""
-    node = await world.node()
-    stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
-    async with stage.with_log_storage(FakeStore()).join() as group:
-        await group.when().online()
-        with pytest.raises(CodecError, match=f"is not a command of .*{reason}"):
-            await group.execute_many([good] * before + [wrong])
-        assert group.committed == group.log_position.index
+    group = (await members.start(machine=machine)).group
+    with pytest.raises(CodecError, match=f"is not a command of .*{reason}"):
+        await group.execute_many([good] * before + [wrong])
+    assert group.committed == group.log_position.index
 
 
 class _PeerNote(msgspec.Struct, frozen=True):
@@ -170,70 +157,53 @@ class PeerNotes(StateMachine[_PeerNote, None, dict[PeerId, object]]):
         self.notes.clear()
 
 
-async def test_peer_id_in_command_keeps_its_type_on_every_replica(world: World) -> None:
+async def test_peer_id_in_command_keeps_its_type_on_every_replica(members: Members) -> None:
     """msgspec sees ids as bytes unless every encoder and decoder has the hook for them."""
-    nodes = [await world.node() for _ in range(2)]
-    config = fast(bootstrap_expect=2)
-    groups = [
-        node.groups.with_key(KEY)
-        .with_state_machine(PeerNotes())
-        .with_log_storage(FakeStore())
-        .with_consensus_config(config)
-        .join()
-        for node in nodes
-    ]
-    await asyncio.gather(*(group.when().online() for group in groups))
+    await members.form(2, machine=PeerNotes)
+    groups = members.groups
     expected: dict[PeerId, object] = {}
-    for group, node in zip(groups, nodes, strict=True):
-        expected[node.peer] = ["at", 7]
-        assert (await group.execute(_PeerNote(node.peer, ["at", 7]))).result == expected
+    for member in members:
+        expected[member.peer] = ["at", 7]
+        assert (await member.group.execute(_PeerNote(member.peer, ["at", 7]))).result == expected
     assert await groups[0].query(None) == await groups[1].query(None) == expected
     with pytest.raises(CodecError, match="PosixPath is unsupported"):
-        groups[0].execute(_PeerNote(nodes[0].peer, Path("a")))
-    await asyncio.gather(*(group.close() for group in groups))
+        groups[0].execute(_PeerNote(members[0].peer, Path("a")))
 
 
 @pytest.mark.parametrize("levels", [MAX_NESTING, 400, 986, 5000])
-async def test_deeply_nested_command_is_refused_at_call(world: World, levels: int) -> None:
+async def test_deeply_nested_command_is_refused_at_call(members: Members, levels: int) -> None:
     """Replicas decode at another stack depth than the caller, and could hit the recursion limit."""
-    node = await world.node()
     machine: Map[str, Any] = Map(str, ANYTHING)
-    stage = node.groups.with_key(KEY).with_state_machine(machine).with_consensus_config(FAST)
-    async with stage.with_log_storage(FakeStore()).join() as group:
-        await group.when().online()
-        deep: Any = 1
-        for _ in range(levels):
-            deep = [deep]
-        with pytest.raises(CodecError, match="is not a command of Map: "):
-            group.execute(Map.Insert("k", deep))
-        for _ in range(levels - MAX_NESTING + 1):
-            deep = deep[0]
-        assert (await group.execute(Map.Insert("k", deep))).result is None
+    group = (await members.start(machine=machine)).group
+    deep: Any = 1
+    for _ in range(levels):
+        deep = [deep]
+    with pytest.raises(CodecError, match="is not a command of Map: "):
+        group.execute(Map.Insert("k", deep))
+    for _ in range(levels - MAX_NESTING + 1):
+        deep = deep[0]
+    assert (await group.execute(Map.Insert("k", deep))).result is None
 
 
-async def test_leader_refuses_invalid_forwarded_payload(
-    world: World,
-) -> None:
+async def test_leader_refuses_invalid_forwarded_payload(members: Members) -> None:
     """The leader must not trust the sender: an invalid entry would stop every replica."""
-    _, groups = await formed(world)
-    follower = next(group for group in groups if not group.is_leader)
+    _, follower, _ = await members.form(3)
     for wrong in (b"\xa5hello", b"\x91" * 600 + b"\x01", b"\xc1\x02" + bytes(30)):
         with pytest.raises(Offline, match="not applied: "):
-            await follower._requests.execute(None, wrong)
-    assert (await follower.execute(Counter.Increment(1))).result == 1
-    await close_all(groups)
+            await follower.group._requests.execute(None, wrong)
+    assert (await follower.group.execute(Counter.Increment(1))).result == 1
 
 
 class _Booking(pydantic.BaseModel):
     seat: str
 
 
-async def test_union_of_a_dataclass_and_a_model_is_accepted_as_command_type(world: World) -> None:
-    stage = (await world.node()).groups.with_key(KEY).with_consensus_config(FAST)
+async def test_union_of_a_dataclass_and_a_model_is_accepted_as_command_type(
+    members: Members,
+) -> None:
     machine: Any = TypedCounter(_Note | _Booking)
-    async with stage.with_state_machine(machine).with_log_storage(FakeStore()).join() as group:
-        await group.when().online()
-        assert (await group.execute_many([_Note("tea"), _Booking(seat="A1")])).results == [0, 0]
+    group = (await members.start(machine=machine)).group
+    assert (await group.execute_many([_Note("tea"), _Booking(seat="A1")])).results == [0, 0]
 
 
 WITH_UNKNOWN_FIELD = msgspec.msgpack.encode(_Signed("tea", "ann"))
@@ -244,10 +214,8 @@ def test_check_of_a_forwarded_command_refuses_an_unknown_field() -> None:
         CommandCodec(TypedCounter(_Note)).check(WITH_UNKNOWN_FIELD)
 
 
-async def test_committed_command_with_an_unknown_field_stops_the_node(world: World) -> None:
-    stage = (await world.node()).groups.with_key(KEY).with_consensus_config(FAST)
-    group = stage.with_state_machine(TypedCounter(_Note)).with_log_storage(FakeStore()).join()
-    await group.when().online()
+async def test_committed_command_with_an_unknown_field_stops_the_node(members: Members) -> None:
+    group = (await members.start(machine=TypedCounter(_Note))).group
     with pytest.raises(MosaikError) as caught:
         await group._requests.execute(None, WITH_UNKNOWN_FIELD)
     assert "_Note has no field 'by'" in str(caught.value)

@@ -13,9 +13,8 @@ from mosaik.primitives.position import IndexRange
 from mosaik.replica.calls.results import Pending
 from mosaik.replica.requests.batching import MAX_INFLIGHT_BYTES
 from mosaik.replica.requests.request import MAX_BATCH_BYTES
-from tests.groups.counters import join
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
-from tests.support.fakes import World
+from tests.support.members import DISKLESS, Members
 from tests.support.probes import port_of
 from tests.waiting import until
 
@@ -146,10 +145,9 @@ async def test_accepted_commands_wait_while_applying_progresses() -> None:
     assert outcome(many) == IndexRange(5, 24)
 
 
-async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
-    world, loop, happened = World(), asyncio.get_running_loop(), list[str]()
-    group = join(await world.node())
-    await group.when().online()
+async def test_driver_reads_sockets_before_timeouts_after_loop_stall(members: Members) -> None:
+    loop, happened = asyncio.get_running_loop(), list[str]()
+    group = (await members.start(**DISKLESS)).group
     port, (ours, theirs) = port_of(group), socket.socketpair()
     real_step = port.turns.on_turn
 
@@ -171,4 +169,3 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
     loop.remove_reader(ours)
     ours.close()
     theirs.close()
-    await world.close()

@@ -22,9 +22,8 @@ from mosaik.replica.requests.request import (
     Request,
     resolve_each,
 )
-from tests.groups.counters import join
 from tests.replica.requests.pipeline_harness import A1, PipelineHarness, outcome
-from tests.support.fakes import World
+from tests.support.members import DISKLESS, Members
 
 
 def submit(harness: PipelineHarness, count: int) -> list[Outcomes]:
@@ -69,15 +68,14 @@ async def test_independent_commands_are_not_split_to_fill_a_batch() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2 * MAX_BATCH_COMMANDS + 1])
-async def test_submit_each_reports_every_result_once(world: World, count: int) -> None:
-    async with join(await world.node()) as group:
-        await group.when().online()
-        requests = group._requests
-        reported: list[Outcomes] = []
-        requests.submit_each(requests.codec.encode([Counter.Increment(1)] * count), reported.append)
-        await asyncio.gather(*requests.unfinished())
-        positions = [pair for each in reported for pair in enumerate(each.results, each.start + 1)]
-        assert positions == [(number, number) for number in range(1, count + 1)]
+async def test_submit_each_reports_every_result_once(members: Members, count: int) -> None:
+    group = (await members.start(**DISKLESS)).group
+    requests = group._requests
+    reported: list[Outcomes] = []
+    requests.submit_each(requests.codec.encode([Counter.Increment(1)] * count), reported.append)
+    await asyncio.gather(*requests.unfinished())
+    positions = [pair for each in reported for pair in enumerate(each.results, each.start + 1)]
+    assert positions == [(number, number) for number in range(1, count + 1)]
 
 
 def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
