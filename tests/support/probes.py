@@ -1,11 +1,13 @@
-"""Look inside a replica. No other module of the tests reads a handle's private ``_running``.
+"""Look inside a replica or a client. No other module of the tests reads a handle's private ``_running``.
 
 A path that several tests follow gets a function here, so that a move in the library changes one line.
 """
 
 from typing import Any
 
-from mosaik import Group, Network
+from mosaik import Client, Group, Network
+from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.router import Router
 from mosaik.consensus.effects import View
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.groups import GroupReport
@@ -80,3 +82,13 @@ def bonds_of(group: Group[Any, Any, Any]) -> Bonds:
     bonds = group.bonds()
     assert isinstance(bonds, Bonds)
     return bonds
+
+
+def dispatcher_of(client: Client[Any, Any, Any]) -> Dispatcher:
+    assert client._running is not None, "the client has not been used"
+    return client._running[1]
+
+
+def router_of(client: Client[Any, Any, Any]) -> Router:
+    assert client._running is not None, "the client has not been used"
+    return client._running[2]
