@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tests.client.member import KEY, Member, operator_of
+from tests.support.fakes import KEY
+from tests.support.members import Member
 from tests.support.probes import requests_of
 
 READER = KEY.issue("reader", role="read")
@@ -11,10 +12,10 @@ OTHER = KEY.issue("other", role="write")
 OPS = KEY.issue("ops", role="operator")
 
 
-async def settled(node: Member) -> int:
-    return await requests_of(node.group).catch_up()
+async def settled(member: Member) -> int:
+    return await requests_of(member.group).catch_up()
 
 
-async def revoke(node: Member, name: str) -> None:
-    async with operator_of(node) as operator:
+async def revoke(member: Member, name: str) -> None:
+    async with member.operator() as operator:
         await operator.revoke(name)

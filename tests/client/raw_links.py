@@ -20,8 +20,9 @@ from mosaik.services.server.wire import (
     replies_codec,
     requests_codec,
 )
-from mosaik.transport import Link
-from tests.client.member import KEY, Member
+from mosaik.transport import Link, MemoryTransport
+from tests.support.fakes import KEY
+from tests.support.members import Member
 
 
 async def ask(link: Link, kind: Kind, payload: bytes) -> Reply:
@@ -49,14 +50,15 @@ async def receive(link: Link) -> list[Reply]:
 
 
 async def raw_link(
-    node: Member,
+    member: Member,
     machine: StateMachine[Any, Any, Any] | None = None,
     key: GroupKey | Credential = KEY,
 ) -> Link:
     """Return a link that has passed the handshake, on which a test can send anything."""
-    credentials = node.client(machine or Counter(), key=key)._credentials
-    transport = node.hub.bind(credentials.secret, credentials.network)
-    return (await connect(transport, node.network.addresses[0], credentials)).link
+    credentials = member.client(machine or Counter(), key=key)._credentials
+    assert isinstance(member.network.transport, MemoryTransport)
+    transport = member.network.transport.hub.bind(credentials.secret, credentials.network)
+    return (await connect(transport, member.network.addresses[0], credentials)).link
 
 
 async def close_code(link: Link) -> int:

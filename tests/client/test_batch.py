@@ -20,7 +20,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.position import Applied
 from mosaik.replica.calls.results import Pending
-from tests.client.member import member
+from tests.support.members import SERVING, Members, Settings
 
 
 class Tally(Machine, name="tally"):
@@ -34,21 +34,25 @@ class Tally(Machine, name="tally"):
         return self.total
 
 
-async def test_batch_returns_results_in_order_and_reports_rejections() -> None:
-    async with member(Tally()) as node, node.client(Tally()) as client:
+async def test_batch_returns_results_in_order_and_reports_rejections(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Tally))
+    async with member.client(Tally()) as client:
         applied = await client.execute_many([Tally.add(1)] * 1100)
         assert assert_type(applied.results, list[int]) == list(range(1, 1101))
-        assert (len(applied), applied.end) == (1100, node.group.log_position.index)
+        assert (len(applied), applied.end) == (1100, member.group.log_position.index)
         with pytest.raises(BatchRejected) as caught:
             await client.execute_many([Tally.add(1), Tally.add(-1), Tally.add(1)])
         assert caught.value.results[::2] == [1101, 1102]
         assert isinstance(caught.value.results[1], Rejected)
 
 
-async def test_refused_batch_sends_no_command(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_refused_batch_sends_no_command(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
     monkeypatch.setattr(dispatcher, "MAX_CALLS", 3)
     invalid: Any = "not a command"
-    async with member(Tally()) as node, node.client(Tally()) as client:
+    member = await members.start(**SERVING | Settings(machine=Tally))
+    async with member.client(Tally()) as client:
         for commands, error in [
             ([], ConfigError),
             ([Tally.add(1), invalid], CodecError),

@@ -25,7 +25,9 @@ from mosaik.machines.key_value import Put
 from mosaik.primitives.session_header import unwrap
 from mosaik.replica.calls.results import Pending
 from mosaik.services.server.wire import Kind
-from tests.client.member import KEY, member
+from tests.client.settings import serving_with
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
 
 
 class Echo(Machine, name="echo"):
@@ -86,10 +88,15 @@ async def test_session_keeps_the_numbers_of_a_retry_and_acknowledges_finished_co
 @pytest.mark.parametrize(
     "limits", [None, ClientsSection(max_requests=7), ClientsSection(max_bytes=1000)]
 )
-async def test_commands_of_a_batch_have_their_own_outcomes(limits: ClientsSection | None) -> None:
+async def test_commands_of_a_batch_have_their_own_outcomes(
+    limits: ClientsSection | None, members: Members
+) -> None:
     texts, machine = [str(number) for number in range(300)], Echo()
     texts[5], texts[140] = "refuse", "opaque"
-    async with member(machine, limits) as node, node.client(Echo()) as client:
+    member = await members.start(
+        **serving_with(limits or ClientsSection()) | Settings(machine=machine)
+    )
+    async with member.client(Echo()) as client:
         calls = [client.execute(Echo.write(text)) for text in texts]
         calls[7].cancel()
         outcomes: list[Any] = await asyncio.gather(*calls, return_exceptions=True)
@@ -102,27 +109,28 @@ async def test_commands_of_a_batch_have_their_own_outcomes(limits: ClientsSectio
         assert client._dispatcher()._seen == outcomes[-1]  # No later query may read an older state.
 
 
-async def test_queries_of_a_batch_have_their_own_outcomes() -> None:
+async def test_queries_of_a_batch_have_their_own_outcomes(members: Members) -> None:
     texts = ["a", "b", "fail", "c" * 200_000, "d" * 200_000, "fail", "e", "f"]
-    async with member(Echo()) as node, node.client(Echo()) as client:
+    member = await members.start(**SERVING | Settings(machine=Echo))
+    async with member.client(Echo()) as client:
         calls = [client.query(Echo.read(text)) for text in texts]
         last = client.query_at(Echo.read("g"))
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
         assert ["fail" if type(it) is GroupError else it for it in outcomes] == texts
-        assert (await last).state_position == node.group.applied
+        assert (await last).state_position == member.group.applied
 
 
 async def test_at_the_timeout_only_the_sent_part_of_a_batch_is_in_doubt(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(dispatcher, "_CLOSE_TIMEOUT", 0)
     monkeypatch.setattr(dispatcher, "_CLOSE_SESSION_TIMEOUT", 0)
-    async with (
-        member(Echo(), ClientsSection(max_requests=2)) as node,
-        node.client(Echo()) as client,
-    ):
+    member = await members.start(
+        **serving_with(ClientsSection(max_requests=2)) | Settings(machine=Echo)
+    )
+    async with member.client(Echo()) as client:
         assert client.member is not None
-        node.hub.separate(client.peer, client.member)
+        members.world.hub.separate(client.peer, client.member)
         commands = [Echo.write(text) for text in "abc"]
         calls = [client.execute(each, timeout=0.05) for each in commands]
         patient = client.execute(Echo.write("d"), timeout=600)
@@ -133,8 +141,9 @@ async def test_at_the_timeout_only_the_sent_part_of_a_batch_is_in_doubt(
         patient.cancel()
 
 
-async def test_call_from_another_thread_does_not_join_a_batch() -> None:
-    async with member(Echo()) as node, node.client(Echo()) as client:
+async def test_call_from_another_thread_does_not_join_a_batch(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Echo))
+    async with member.client(Echo()) as client:
         first = client.execute(Echo.write("a"))
         with (
             ThreadPoolExecutor() as pool,
@@ -145,10 +154,13 @@ async def test_call_from_another_thread_does_not_join_a_batch() -> None:
 
 
 @pytest.mark.slow
-async def test_commands_between_many_denied_ones_enter_the_log_at_most_twice() -> None:
+async def test_commands_between_many_denied_ones_enter_the_log_at_most_twice(
+    members: Members,
+) -> None:
     credential = KEY.issue("web", role="write", prefixes=["own/"])
     keys = [f"{'other' if number % 3 == 1 else 'own'}/{number}" for number in range(90)]
-    async with member(KeyValue()) as node, node.client(KeyValue(), key=credential) as client:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue(), key=credential) as client:
         first = await client.execute(Put("own/first", b""))
         calls = [client.execute(Put(key, b""), timeout=60) for key in keys]
         outcomes: list[Any] = await asyncio.gather(*calls, return_exceptions=True)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
@@ -16,11 +14,8 @@ import pytest
 from mosaik import (
     Consistency,
     Credential,
-    Group,
     GroupKey,
     Machine,
-    Network,
-    Operator,
     PermissionDenied,
     command,
     query,
@@ -52,17 +47,16 @@ from mosaik.replica.sessions.session_table import CachedResult, Skipped
 from mosaik.services.server import admission, operator_protocol, wire
 from mosaik.services.server.wire import Kind, Outcome, Reply, Request
 from mosaik.storage.backup.checked import check_backup
-from mosaik.transport import CloseReason, Link, MemoryHub
+from mosaik.transport import CloseReason, Link
 from tests.client.credentials import OPS, OTHER, READER, WEB, revoke, settled
-from tests.client.member import ALONE, KEY, Member, member, operator_of
 from tests.client.raw_links import ask, close_code, frame, is_denial, raw_link, receive
-from tests.client.trio import Trio, trio
+from tests.client.settings import STABLE, serving_with
 from tests.replica.bonds.dated_tickets import DatedValidator
 from tests.services.operations.post_office import Office
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Member, Members, Settings
 from tests.support.probes import applier_of, machine_host_of, replica_of, requests_of
 from tests.waiting import until
-
-__all__ = ["trio"]
 
 ADD = Counter.Increment(1)
 
@@ -88,66 +82,68 @@ CODEC = Codec[Any](Audit().command_type)
 VISIT = CODEC.encode(Audit.visit())
 
 
-def in_session(node: Member, sequence: int, first_unanswered: int = 1) -> bytes:
-    epoch = applier_of(node.group).sessions.epoch
+def in_session(member: Member, sequence: int, first_unanswered: int = 1) -> bytes:
+    epoch = applier_of(member.group).sessions.epoch
     return wrap(SessionHeader(SessionOp.COMMAND, 42, epoch, first_unanswered, sequence), VISIT)
 
 
 # -- roles and callers ------------------------------------------------------------------------------
 
 
-async def test_command_sees_the_name_of_its_credential_and_not_the_node_name() -> None:
+async def test_command_sees_the_name_of_its_credential_and_not_the_node_name(
+    members: Members,
+) -> None:
     machine = Audit()
+    member = await members.start(**SERVING | Settings(machine=machine))
     async with (
-        member(machine) as node,
-        node.client(Audit(), key=WEB, node_name="ops") as web,
-        node.client(Audit(), key=OTHER) as other,
-        node.client(Audit()) as holder,
+        member.client(Audit(), key=WEB, node_name="ops") as web,
+        member.client(Audit(), key=OTHER) as other,
+        member.client(Audit()) as holder,
     ):
         await web.execute_many([Audit.visit()] * 300)
         await asyncio.gather(*(each.execute(Audit.visit()) for each in [web, other, holder] * 2))
-        await node.group.execute(Audit.visit())
+        await member.group.execute(Audit.visit())
         await web.execute(Audit.visit_later())
         await until(lambda: len(machine.callers) == 308)
         callers = await web.query(Audit.visitors())
         assert [callers.count(each) for each in ("web", "other", None)] == [302, 2, 4]
-        assert "ops (web)" in (await node.group.inspect()).client_names
+        assert "ops (web)" in (await member.group.inspect()).client_names
 
 
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
-async def test_reader_cannot_append_to_the_log(kind: Kind) -> None:
-    async with member(Audit()) as node:
-        link, before = await raw_link(node, Audit(), READER), await settled(node)
-        for payload in (VISIT, in_session(node, 1), wrap(SessionHeader(SessionOp.CLOSE, 42))):
-            assert is_denial(await ask(link, kind, payload))
-        async with node.client(Audit(), key=READER) as client:
-            assert await client.query(Audit.visitors()) == []
-        assert node.group.applied == before
+async def test_reader_cannot_append_to_the_log(kind: Kind, members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    link, before = await raw_link(member, Audit(), READER), await settled(member)
+    for payload in (VISIT, in_session(member, 1), wrap(SessionHeader(SessionOp.CLOSE, 42))):
+        assert is_denial(await ask(link, kind, payload))
+    async with member.client(Audit(), key=READER) as client:
+        assert await client.query(Audit.visitors()) == []
+    assert member.group.applied == before
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 @pytest.mark.parametrize("key", [WEB, OPS, KEY], ids=["write", "operator", "key"])
 async def test_client_cannot_submit_an_internal_command_or_a_stamp(
-    kind: Kind, key: Credential | GroupKey
+    kind: Kind, key: Credential | GroupKey, members: Members
 ) -> None:
     change = access_codec.encode(Access(frozenset(["other"])))
-    async with member(Audit()) as node:
-        link, before = await raw_link(node, Audit(), key), await settled(node)
-        for payload in (
-            CODEC.encode(FireTimer("visit")),
-            CODEC.encode(CancelTimer("visit")),
-            stamp("other") + VISIT,
-            wrap(SessionHeader(SessionOp.ACCESS, 0, change=change)),
-        ):
-            assert is_denial(await ask(link, kind, payload))
-        assert node.group.applied == before
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    link, before = await raw_link(member, Audit(), key), await settled(member)
+    for payload in (
+        CODEC.encode(FireTimer("visit")),
+        CODEC.encode(CancelTimer("visit")),
+        stamp("other") + VISIT,
+        wrap(SessionHeader(SessionOp.ACCESS, 0, change=change)),
+    ):
+        assert is_denial(await ask(link, kind, payload))
+    assert member.group.applied == before
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("key", [KEY, OPS], ids=["key", "operator"])
 async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
-    key: Credential | GroupKey,
+    key: Credential | GroupKey, members: Members
 ) -> None:
     changes = (
         task_commands.AdoptTasks(1, False, {}),
@@ -163,74 +159,77 @@ async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
         task_commands.RetryTasks([]),
         task_commands.ReleaseTasks(),
     )
-    async with member(Office()) as node:
-        link, before = await raw_link(node, Office(), key), await settled(node)
-        for call in (*changes, {"@": "@task:send", "text": "", "password": ""}):
-            assert is_denial(await ask(link, Kind.COMMAND, msgspec.msgpack.encode(call)))
-        assert node.group.applied == before
+    member = await members.start(**SERVING | Settings(machine=Office))
+    link, before = await raw_link(member, Office(), key), await settled(member)
+    for call in (*changes, {"@": "@task:send", "text": "", "password": ""}):
+        assert is_denial(await ask(link, Kind.COMMAND, msgspec.msgpack.encode(call)))
+    assert member.group.applied == before
 
 
 @pytest.mark.parametrize(("key", "caller"), [(WEB, "web"), (KEY, None)], ids=["write", "key"])
 async def test_each_command_of_a_frame_is_authorized_and_stamped(
-    key: Credential | GroupKey, caller: str | None
+    key: Credential | GroupKey, caller: str | None, members: Members
 ) -> None:
-    async with member(Audit()) as node:
-        link = await raw_link(node, Audit(), key)
-        payloads = VISIT, stamp("other") + VISIT, VISIT, VISIT
-        link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
-        replies: dict[int, Reply] = {}
-        while len(replies) < len(payloads):
-            replies |= {id_: it for it in await receive(link) for id_ in (it.id, *it.others)}
-        assert [n for n, reply in replies.items() if is_denial(reply)] == [1]
-        assert await node.group.query(Audit.visitors()) == [caller] * 3
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    link = await raw_link(member, Audit(), key)
+    payloads = VISIT, stamp("other") + VISIT, VISIT, VISIT
+    link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
+    replies: dict[int, Reply] = {}
+    while len(replies) < len(payloads):
+        replies |= {id_: it for it in await receive(link) for id_ in (it.id, *it.others)}
+    assert [n for n, reply in replies.items() if is_denial(reply)] == [1]
+    assert await member.group.query(Audit.visitors()) == [caller] * 3
 
 
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
-async def test_command_without_a_session_has_its_caller(kind: Kind) -> None:
-    async with member(Audit()) as node:
-        await ask(await raw_link(node, Audit(), WEB), kind, VISIT)
-        assert await node.group.query(Audit.visitors()) == ["web"]
+async def test_command_without_a_session_has_its_caller(kind: Kind, members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    await ask(await raw_link(member, Audit(), WEB), kind, VISIT)
+    assert await member.group.query(Audit.visitors()) == ["web"]
 
 
-async def test_caller_cannot_read_advance_or_close_the_session_of_another() -> None:
-    async with member(Audit()) as node:
-        web, other = await raw_link(node, Audit(), WEB), await raw_link(node, Audit(), OTHER)
-        first = await ask(web, Kind.COMMAND, in_session(node, 1))
-        close = wrap(SessionHeader(SessionOp.CLOSE, 42, 0, 99))
-        for payload in (in_session(node, 1), in_session(node, 2), close):
-            assert (await ask(other, Kind.COMMAND, payload)).outcome is Outcome.NO_SESSION
-        assert await ask(web, Kind.COMMAND, in_session(node, 1)) == first
-        assert (await ask(web, Kind.COMMAND, in_session(node, 2))).outcome is Outcome.RESULT
-        assert await node.group.query(Audit.visitors()) == ["web", "web"]
+async def test_caller_cannot_read_advance_or_close_the_session_of_another(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    web, other = await raw_link(member, Audit(), WEB), await raw_link(member, Audit(), OTHER)
+    first = await ask(web, Kind.COMMAND, in_session(member, 1))
+    close = wrap(SessionHeader(SessionOp.CLOSE, 42, 0, 99))
+    for payload in (in_session(member, 1), in_session(member, 2), close):
+        assert (await ask(other, Kind.COMMAND, payload)).outcome is Outcome.NO_SESSION
+    assert await ask(web, Kind.COMMAND, in_session(member, 1)) == first
+    assert (await ask(web, Kind.COMMAND, in_session(member, 2))).outcome is Outcome.RESULT
+    assert await member.group.query(Audit.visitors()) == ["web", "web"]
 
 
-async def test_closing_a_session_carries_no_data_into_the_log() -> None:
-    async with member(Audit()) as node:
-        link, before = await raw_link(node, Audit(), WEB), await settled(node)
-        reply = await ask(link, Kind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 42), b"data"))
-        assert reply.outcome is Outcome.ERROR
-        assert await settled(node) == before
+async def test_closing_a_session_carries_no_data_into_the_log(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    link, before = await raw_link(member, Audit(), WEB), await settled(member)
+    reply = await ask(link, Kind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 42), b"data"))
+    assert reply.outcome is Outcome.ERROR
+    assert await settled(member) == before
 
 
-async def test_largest_sequence_number_does_not_break_snapshots() -> None:
-    async with member(Audit()) as node:
-        link, largest = await raw_link(node, Audit(), WEB), 2**64 - 1
-        await ask(link, Kind.COMMAND, in_session(node, largest, largest))
-        await node.group.snapshot()
+async def test_largest_sequence_number_does_not_break_snapshots(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    link, largest = await raw_link(member, Audit(), WEB), 2**64 - 1
+    await ask(link, Kind.COMMAND, in_session(member, largest, largest))
+    await member.group.snapshot()
 
 
-async def test_idempotency_key_is_shared_only_within_one_name() -> None:
-    async with member(Audit()) as node:
-        results: list[int] = []
-        for key in (WEB, OTHER, KEY, KEY.issue("web", role="operator")):
-            async with node.client(Audit(), key=key) as client:
-                results.append((await client.execute(Audit.visit(), idempotency_key="a")).result)
-        assert results == [1, 2, 3, 1]
+async def test_idempotency_key_is_shared_only_within_one_name(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    results: list[int] = []
+    for key in (WEB, OTHER, KEY, KEY.issue("web", role="operator")):
+        async with member.client(Audit(), key=key) as client:
+            results.append((await client.execute(Audit.visit(), idempotency_key="a")).result)
+    assert results == [1, 2, 3, 1]
 
 
-async def test_credential_with_prefixes_is_refused_by_a_machine_without_keys() -> None:
+async def test_credential_with_prefixes_is_refused_by_a_machine_without_keys(
+    members: Members,
+) -> None:
     key = KEY.issue("web", role="write", prefixes=["a/"])
-    async with member(Counter()) as node, node.client(Counter(), key=key) as client:
+    member = await members.start(**SERVING)
+    async with member.client(Counter(), key=key) as client:
         for call in (client.execute(ADD), client.query(Counter.Value())):
             with pytest.raises(PermissionDenied, match="only KeyValue"):
                 await call
@@ -238,9 +237,10 @@ async def test_credential_with_prefixes_is_refused_by_a_machine_without_keys() -
 
 @pytest.mark.parametrize("key", [READER, WEB], ids=["read", "write"])
 async def test_reader_and_writer_cannot_administer_or_back_up(
-    key: Credential, tmp_path: Path
+    key: Credential, tmp_path: Path, members: Members
 ) -> None:
-    async with member(Counter()) as node, operator_of(node, key=key) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator(key=key) as operator:
         for call in (operator.status(), operator.upgrade(), operator.backup(tmp_path)):
             with pytest.raises(PermissionDenied, match="needs the role operator"):
                 await call
@@ -252,18 +252,22 @@ async def test_reader_and_writer_cannot_administer_or_back_up(
     ids=["read", "write", "operator", "group key"],
 )
 async def test_purge_needs_an_operator_and_allow_admin(
-    key: GroupKey | Credential, allow_admin: bool
+    key: GroupKey | Credential, allow_admin: bool, members: Members
 ) -> None:
     limits = ClientsSection(allow_admin=allow_admin)
-    async with member(Counter(), limits) as node, operator_of(node, key=key) as operator:
-        before = await settled(node)
+    member = await members.start(**serving_with(limits))
+    async with member.operator(key=key) as operator:
+        before = await settled(member)
         with pytest.raises(PermissionDenied if allow_admin else AdminDisabled):
             await operator.purge()
-        assert await settled(node) == before
+        assert await settled(member) == before
 
 
-async def test_operator_role_administers_but_cannot_revoke(tmp_path: Path) -> None:
-    async with member(Counter()) as node, operator_of(node, key=OPS) as operator:
+async def test_operator_role_administers_but_cannot_revoke(
+    tmp_path: Path, members: Members
+) -> None:
+    member = await members.start(**SERVING)
+    async with member.operator(key=OPS) as operator:
         await operator.reconfigure(query_timeout=3)
         await operator.backup(tmp_path)
         with pytest.raises(PermissionDenied, match="needs the group key"):
@@ -273,37 +277,40 @@ async def test_operator_role_administers_but_cannot_revoke(tmp_path: Path) -> No
 # -- the handshake ----------------------------------------------------------------------------------
 
 
-async def test_credential_cannot_join_the_group() -> None:
-    async with member(Counter()) as node, Network("app", transport=node.hub.bind) as network:
-        with pytest.raises(ConfigError, match="takes a GroupKey"):
-            network.groups().with_key(cast("Any", OPS))
-        # The best that its holder has: the credential's secret, under the group's own id.
-        forged = GroupKey(OPS._secret)
-        forged.lineage = OPS.lineage
-        builder = network.groups().with_key(forged).with_consensus_config(ALONE)
-        async with builder.with_state_machine(Counter()).join() as group:
-            assert group.id == node.group.id
-            await network.discovery().dial(node.network.addresses[0])
-            await until(lambda: replica_of(node.group).bonds.refused["INVALID_PROOF"])
-            assert not node.group.bonds()
-            assert len((await node.group.inspect()).members) == 1
+async def test_credential_cannot_join_the_group(members: Members) -> None:
+    member = await members.start(**SERVING)
+    holder = await members.add(**SERVING | Settings(network={"name": "app", "bootstrap": ()}))
+    with pytest.raises(ConfigError, match="takes a GroupKey"):
+        holder.network.groups().with_key(cast("Any", OPS))
+    # The best that its holder has: the credential's secret, under the group's own id.
+    forged = GroupKey(OPS._secret)
+    forged.lineage = OPS.lineage
+    group = holder.join(key=forged)
+    assert group.id == member.group.id
+    await holder.network.discovery().dial(member.addresses[0])
+    await until(lambda: replica_of(member.group).bonds.refused["INVALID_PROOF"])
+    assert not member.group.bonds()
+    assert len((await member.group.inspect()).members) == 1
 
 
 @pytest.mark.parametrize(
     "change", [{"role": "write"}, {"name": "web"}, {"prefixes": ()}, {"expires": None}], ids=str
 )
-async def test_credential_with_changed_claims_is_foreign(change: dict[str, Any]) -> None:
+async def test_credential_with_changed_claims_is_foreign(
+    change: dict[str, Any], members: Members
+) -> None:
     real = KEY.issue("reader", role="read", expires_in=1000, prefixes=["a/"])
     claims = msgspec.structs.replace(claims_codec.decode(real.claims), **change)
     forged = Credential(claims_codec.encode(claims), real._secret, real._member_key)
-    async with member(Counter()) as node, operator_of(node, key=forged) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator(key=forged) as operator:
         with pytest.raises(WrongKey, match="is foreign"):
             await operator.status()
 
 
-async def test_holder_of_the_same_credential_cannot_pose_as_a_member() -> None:
+async def test_holder_of_the_same_credential_cannot_pose_as_a_member(members: Members) -> None:
     def pose(link: Link) -> None:
-        signed = wire.transcript(link, secret.peer, node.network.network_id)
+        signed = wire.transcript(link, secret.peer, member.network.network_id)
         proof = SecretKey.from_bytes(WEB._secret).sign(signed)
         lie = wire.answer_codec.encode(wire.Refusal(proof, wire.RefusalCause.REVOKED, "a lie"))
 
@@ -313,50 +320,54 @@ async def test_holder_of_the_same_credential_cannot_pose_as_a_member() -> None:
         link.on_frame = answer
 
     secret = SecretKey.generate()
-    async with member(Counter()) as node:
-        impostor = node.hub.bind(secret, node.network.network_id)
-        await impostor.start(pose)
-        async with operator_of(node, key=WEB, bootstrap=impostor.addresses) as operator:
-            with pytest.raises(DialError, match="did not prove"):
-                await operator.status()
-        await impostor.close()
+    member = await members.start(**SERVING)
+    impostor = members.world.hub.bind(secret, member.network.network_id)
+    await impostor.start(pose)
+    async with member.operator(key=WEB, bootstrap=impostor.addresses) as operator:
+        with pytest.raises(DialError, match="did not prove"):
+            await operator.status()
+    await impostor.close()
 
 
-async def test_proof_of_a_credential_cannot_be_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_proof_of_a_credential_cannot_be_replayed(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
     def first_transcript(*arguments: Any) -> bytes:
         seen.append(wire.transcript(*arguments))
         return seen[0]
 
     seen: list[bytes] = []
     monkeypatch.setattr("mosaik.client.connection.transcript", first_transcript)
-    async with member(Counter()) as node, operator_of(node, key=OPS) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator(key=OPS) as operator:
         await operator.status()
         with pytest.raises(WrongKey):
             await operator.status()
 
 
-async def test_credential_does_not_replace_a_ticket() -> None:
-    async with member(Counter(), validator=DatedValidator()) as node:
+async def test_credential_does_not_replace_a_ticket(members: Members) -> None:
+    member = await members.start(
+        **SERVING | Settings(steps=lambda it: it.require_ticket(DatedValidator()))
+    )
+    with pytest.raises(InvalidTicket):
+        await raw_link(member, Counter(), WEB)
+    async with member.operator(key=OPS) as operator:
         with pytest.raises(InvalidTicket):
-            await raw_link(node, Counter(), WEB)
-        async with operator_of(node, key=OPS) as operator:
-            with pytest.raises(InvalidTicket):
-                await operator.status()
+            await operator.status()
 
 
-async def test_member_with_a_public_key_accepts_no_credential() -> None:
+async def test_member_with_a_public_key_accepts_no_credential(members: Members) -> None:
     public = GroupKey.from_validator(DatedValidator())
     credential = GroupKey(public._secret).issue("ops", role="operator")
-    async with member(Counter()) as node:
-        builder = node.network.groups().with_key(public).with_consensus_config(ALONE)
-        group = builder.with_state_machine(Counter()).join()
-        async with group, operator_of(node, key=credential) as operator:
-            with pytest.raises(WrongKey):
-                await operator.status()
+    member = await members.start(**SERVING)
+    await members.join(**SERVING | Settings(host=member.network, key=public))
+    async with member.operator(key=credential) as operator:
+        with pytest.raises(WrongKey):
+            await operator.status()
 
 
 async def test_each_refusal_is_typed_logged_and_counted_without_a_secret(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     log = RateLimitedLog(logging.getLogger("mosaik.groups"), interval=1000)
     monkeypatch.setattr(admission, "_limited_log", log)
@@ -367,21 +378,19 @@ async def test_each_refusal_is_typed_logged_and_counted_without_a_secret(
         "insufficient": READER,
         "foreign": GroupKey.generate().issue("web", role="operator"),
     }
-    async with member(Counter()) as node:
-        await revoke(node, "ops")
-        await until(
-            lambda: time.time() > (claims_codec.decode(keys["expired"].claims).expires or 0)
-        )
-        shown = ""
-        for reason, key in keys.items():
-            async with operator_of(node, key=key) as operator:
-                with pytest.raises(WrongKey if reason == "foreign" else PermissionDenied) as raised:
-                    await operator.status()
-            report = await node.group.inspect()
-            assert getattr(raised.value, "reason", "foreign") == reason
-            assert getattr(report.activity.counters, f"denied_{reason}") >= 1
-            assert caplog.text.count(f"refused a client ({reason})") == 1
-            shown += f"{raised.value!r} {key!r} {report} {caplog.text}"
+    member = await members.start(**SERVING)
+    await revoke(member, "ops")
+    await until(lambda: time.time() > (claims_codec.decode(keys["expired"].claims).expires or 0))
+    shown = ""
+    for reason, key in keys.items():
+        async with member.operator(key=key) as operator:
+            with pytest.raises(WrongKey if reason == "foreign" else PermissionDenied) as raised:
+                await operator.status()
+        report = await member.group.inspect()
+        assert getattr(raised.value, "reason", "foreign") == reason
+        assert getattr(report.activity.counters, f"denied_{reason}") >= 1
+        assert caplog.text.count(f"refused a client ({reason})") == 1
+        shown += f"{raised.value!r} {key!r} {report} {caplog.text}"
     secrets = [text for key in keys.values() for text in (key._secret.hex(), key.reveal()[-80:-50])]
     assert not [each for each in (KEY.reveal(), *secrets) if each in shown]
 
@@ -390,10 +399,11 @@ async def test_each_refusal_is_typed_logged_and_counted_without_a_secret(
 
 
 async def test_connected_client_loses_access_when_its_credential_expires(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     key = KEY.issue("web", role="write", expires_in=1000)
-    async with member(Counter()) as node, node.client(Counter(), key=key) as client:
+    member = await members.start(**SERVING)
+    async with member.client(Counter(), key=key) as client:
         await client.execute(ADD)
         later = time.time() + 1001
         monkeypatch.setattr(time, "time", lambda: later)
@@ -403,22 +413,22 @@ async def test_connected_client_loses_access_when_its_credential_expires(
 
 
 async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     # Only the revocation itself can wake the service.
     monkeypatch.setattr("mosaik.services.server.service._CHECK_INTERVAL", 1000)
+    member = await members.start(**serving_with(ClientsSection(allow_admin=False)))
     async with (
-        member(Counter(), ClientsSection(allow_admin=False)) as node,
-        node.client(Counter(), key=OPS) as client,
-        node.client(Counter(), key=WEB) as bystander,
+        member.client(Counter(), key=OPS) as client,
+        member.client(Counter(), key=WEB) as bystander,
     ):
-        credentials, address = client._credentials, node.network.addresses[0]
+        credentials, address = client._credentials, member.addresses[0]
         credentials = credentials._replace(secret=(secret := SecretKey.generate()))
-        transport = node.hub.bind(secret, credentials.network)
+        transport = members.world.hub.bind(secret, credentials.network)
         protocol, answers = operator_protocol.OPERATOR_PROTOCOL, operator_protocol.greeting_codec
         operator, _, _ = await authenticate(transport, address, credentials, protocol, answers)
-        idle = await raw_link(node, Counter(), OPS)
-        await revoke(node, "ops")
+        idle = await raw_link(member, Counter(), OPS)
+        await revoke(member, "ops")
         assert [await close_code(idle), await close_code(operator)] == [CloseReason.NOT_ALLOWED] * 2
         await until(lambda: client.member is None)
         with pytest.raises(PermissionDenied, match="is revoked") as raised:
@@ -426,100 +436,95 @@ async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
         assert raised.value.reason == "revoked"
         assert (await bystander.execute(ADD)).result == 1
         with pytest.raises(PermissionDenied, match="is revoked"):
-            await raw_link(node, Counter(), KEY.issue("ops", role="read"))
+            await raw_link(member, Counter(), KEY.issue("ops", role="read"))
 
 
 @pytest.mark.parametrize("has_session", [False, True])
-async def test_command_behind_a_revocation_in_the_log_is_not_applied(has_session: bool) -> None:
-    async with member(Audit()) as node:
-        requests = requests_of(node.group)
-        # As a member would propose it that has not applied the revocation.
-        payload = stamp("web") + (in_session(node, 1) if has_session else VISIT)
-        revoked = requests.change_access(Access(frozenset(["web"])))
-        with pytest.raises(PermissionDenied, match="is revoked"):
-            await requests.execute(None, payload)
-        await revoked
-        assert await node.group.query(Audit.visitors()) == []
+async def test_command_behind_a_revocation_in_the_log_is_not_applied(
+    has_session: bool, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    requests = requests_of(member.group)
+    # As a member would propose it that has not applied the revocation.
+    payload = stamp("web") + (in_session(member, 1) if has_session else VISIT)
+    revoked = requests.change_access(Access(frozenset(["web"])))
+    with pytest.raises(PermissionDenied, match="is revoked"):
+        await requests.execute(None, payload)
+    await revoked
+    assert await member.group.query(Audit.visitors()) == []
 
 
 @pytest.mark.slow
-async def test_retry_of_an_applied_command_is_not_denied_after_a_revocation() -> None:
-    async with member(Audit()) as node:
-        running = replica_of(node.group)
-        first, second = (stamp("web") + in_session(node, sequence) for sequence in (1, 2))
-        applied = await running.requests.execute(None, first)
-        await revoke(node, "web")
-        retry = await running.requests.execute(None, first)
-        assert retry.result == CachedResult(int(applied), 1)
-        with pytest.raises(PermissionDenied, match="is revoked"):
-            await running.requests.execute(None, second)
-        assert await node.group.query(Audit.visitors()) == ["web"]
+async def test_retry_of_an_applied_command_is_not_denied_after_a_revocation(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Audit))
+    running = replica_of(member.group)
+    first, second = (stamp("web") + in_session(member, sequence) for sequence in (1, 2))
+    applied = await running.requests.execute(None, first)
+    await revoke(member, "web")
+    retry = await running.requests.execute(None, first)
+    assert retry.result == CachedResult(int(applied), 1)
+    with pytest.raises(PermissionDenied, match="is revoked"):
+        await running.requests.execute(None, second)
+    assert await member.group.query(Audit.visitors()) == ["web"]
 
-        table = running.host.applier.sessions
-        header = SessionHeader(SessionOp.COMMAND, 42, table.epoch - 1, 1, 1, caller="web")
-        table.start_cluster(0)  # This ends the session, so the outcome is no longer known.
-        assert table.admit(header, 0, 0) is Skipped.NO_SESSION
+    table = running.host.applier.sessions
+    header = SessionHeader(SessionOp.COMMAND, 42, table.epoch - 1, 1, 1, caller="web")
+    table.start_cluster(0)  # This ends the session, so the outcome is no longer known.
+    assert table.admit(header, 0, 0) is Skipped.NO_SESSION
 
 
 async def test_member_that_missed_a_revocation_refuses_the_changes_of_an_operator(
-    trio: Trio,
+    members: Members,
 ) -> None:
-    leader, follower, stale = trio.nodes
-    hub, addresses = trio.world.hub, stale.transport.addresses
-    await trio.groups[stale].reconfigure(query_timeout=0.5)
+    leader, follower, stale = await members.form(3, **STABLE)
+    hub, addresses = members.world.hub, stale.addresses
+    await stale.group.reconfigure(query_timeout=0.5)
     hub.partition([leader.peer, follower.peer], [stale.peer])
-    async with trio.operator(leader) as operator:
+    async with leader.operator() as operator:
         await operator.revoke("ops")
-    revoked = Operator(trio.world.network, bootstrap=addresses, key=OPS, transport=hub.bind)
-    async with revoked:
+    async with stale.operator(key=OPS) as revoked:
         with pytest.raises(Offline, match="without a quorum"):
             await revoked.snapshot(addresses[0])
         hub.heal()
-        await machine_host_of(trio.groups[stale]).revocations.until(bool)
+        await machine_host_of(stale.group).revocations.until(bool)
         with pytest.raises(PermissionDenied, match="is revoked"):
             await revoked.snapshot(addresses[0])
 
 
 async def test_revocation_is_refused_when_the_record_is_full(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(access, "MAX_REVOKED", 1)
-    async with member(Counter()) as node:
-        await revoke(node, "web")
-        with pytest.raises(GroupError, match="was not revoked"):
-            await revoke(node, "other")
-        await revoke(node, "web")
-
-
-@asynccontextmanager
-async def durable(directory: Path) -> AsyncGenerator[Member]:
-    hub = MemoryHub()
-    async with Network("app", transport=hub.bind, data_dir=directory) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        group: Group[Any, Any, Any]
-        async with builder.with_state_machine(Audit()).with_log_storage("sqlite").join() as group:
-            await group.when().online()
-            yield Member(hub, network, group)
+    member = await members.start(**SERVING)
+    await revoke(member, "web")
+    with pytest.raises(GroupError, match="was not revoked"):
+        await revoke(member, "other")
+    await revoke(member, "web")
 
 
 @pytest.mark.slow
 async def test_revocations_and_callers_survive_a_snapshot_a_restart_and_a_restore(
-    tmp_path: Path,
+    tmp_path: Path, members: Members
 ) -> None:
-    async with durable(tmp_path / "first") as node, operator_of(node) as operator:
+    durable = SERVING | Settings(directory=tmp_path / "first", storage="sqlite")
+    member = await members.start(**durable | Settings(machine=Audit))
+    async with member.operator() as operator:
         await operator.revoke("web")
-        await node.group.snapshot()
-        await ask(await raw_link(node, Audit(), OTHER), Kind.COMMAND, in_session(node, 1))
+        await member.group.snapshot()
+        await ask(await raw_link(member, Audit(), OTHER), Kind.COMMAND, in_session(member, 1))
         await operator.revoke("other")
         backup = Path((await operator.backup(tmp_path))[0])
-        new_clusters = [node.group.id]
+        new_clusters = [member.group.id]
+    await member.stop()
     contents, restored = check_backup(backup), tmp_path / "restored"
     await asyncio.to_thread(
         restore_store, contents, "sqlite", data_dir=restored, new_clusters=new_clusters
     )
     for directory in (tmp_path / "first", restored):
-        async with durable(directory) as node:
-            assert await node.group.query(Audit.visitors()) == ["other"]
-            for key in (WEB, OTHER):
-                with pytest.raises(PermissionDenied, match="is revoked"):
-                    await raw_link(node, Audit(), key)
+        await member.restart(directory=directory)
+        assert await member.group.query(Audit.visitors()) == ["other"]
+        for key in (WEB, OTHER):
+            with pytest.raises(PermissionDenied, match="is revoked"):
+                await raw_link(member, Audit(), key)

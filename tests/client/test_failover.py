@@ -1,4 +1,7 @@
-"""A client in virtual time, while members crash, pause, drain and are cut off."""
+"""A client in virtual time, while members crash, pause, drain and are cut off.
+
+The tests use the simulator, because it times each fault exactly.
+"""
 
 from __future__ import annotations
 

@@ -17,9 +17,10 @@ from mosaik.replica.requests.request import Outcomes
 from mosaik.services.server.gathering import Gathering
 from mosaik.services.server.wire import Kind, Outcome, Request
 from mosaik.transport import CloseReason
-from tests.client.member import member
 from tests.client.raw_links import LIMITS, close_code, frame, raw_link, receive
+from tests.client.settings import serving_with
 from tests.planting import returns
+from tests.support.members import SERVING, Members, Settings
 from tests.support.probes import applier_of, requests_of
 from tests.waiting import until
 
@@ -28,29 +29,29 @@ ADD = Codec[Any](Counter().command_type).encode(Counter.Increment(1))
 
 @pytest.mark.parametrize("has_bug", [False, True])
 async def test_read_shares_a_barrier_only_until_its_round_starts(
-    monkeypatch: pytest.MonkeyPatch, has_bug: bool
+    monkeypatch: pytest.MonkeyPatch, has_bug: bool, members: Members
 ) -> None:
     if has_bug:
         returns(Requests.may_join, True).plant(monkeypatch)
-    async with member(Counter()) as node:
-        gathering = Gathering(requests_of(node.group))
-        held, barriers = list[tuple[Any, ...]](), list[asyncio.Future[int]]()
+    member = await members.start(**SERVING)
+    gathering = Gathering(requests_of(member.group))
+    held, barriers = list[tuple[Any, ...]](), list[asyncio.Future[int]]()
 
-        def hold(*arguments: Any) -> None:
-            held.append(arguments)
+    def hold(*arguments: Any) -> None:
+        held.append(arguments)
 
-        with monkeypatch.context() as patch:
-            patch.setattr(ReadQueue, "on_confirmed", hold)
-            gathering.after_barrier(barriers.append)
-            gathering.after_barrier(barriers.append)
-            await until(lambda: held)
-        written = await node.group.execute(Counter.Increment(1))
+    with monkeypatch.context() as patch:
+        patch.setattr(ReadQueue, "on_confirmed", hold)
         gathering.after_barrier(barriers.append)
-        ReadQueue.on_confirmed(*held[0])  # As on a member that has not yet applied the write.
-        await until(lambda: len(barriers) == 3)
-        assert barriers[0] is barriers[1]
-        is_stale = barriers[2].result() < written
-        assert is_stale == has_bug
+        gathering.after_barrier(barriers.append)
+        await until(lambda: held)
+    written = await member.group.execute(Counter.Increment(1))
+    gathering.after_barrier(barriers.append)
+    ReadQueue.on_confirmed(*held[0])  # As on a member that has not yet applied the write.
+    await until(lambda: len(barriers) == 3)
+    assert barriers[0] is barriers[1]
+    is_stale = barriers[2].result() < written
+    assert is_stale == has_bug
 
 
 async def test_unanswered_round_delays_the_next_only_briefly() -> None:
@@ -63,22 +64,22 @@ async def test_unanswered_round_delays_the_next_only_briefly() -> None:
     assert reads.due("leader") < 100
 
 
-async def test_outcomes_that_split_parts_reach_their_own_calls() -> None:
-    async with member(Counter()) as node:
-        gathering, results = Gathering(requests_of(node.group)), list[tuple[int, int]]()
+async def test_outcomes_that_split_parts_reach_their_own_calls(members: Members) -> None:
+    member = await members.start(**SERVING)
+    gathering, results = Gathering(requests_of(member.group)), list[tuple[int, int]]()
 
-        def report(ids: list[int], outcomes: Outcomes, offset: int) -> None:
-            results.extend(zip(ids, outcomes.results[offset:], strict=False))
+    def report(ids: list[int], outcomes: Outcomes, offset: int) -> None:
+        results.extend(zip(ids, outcomes.results[offset:], strict=False))
 
-        for start, stop in [(1, 2), (2, 700), (700, 701), (701, 1200)]:
-            gathering.add_commands([*range(start, stop)], [ADD] * (stop - start), report)
-        gathering.submit()
-        await until(lambda: len(results) >= 1199)
-        assert results == [(each, each) for each in range(1, 1200)]
+    for start, stop in [(1, 2), (2, 700), (700, 701), (701, 1200)]:
+        gathering.add_commands([*range(start, stop)], [ADD] * (stop - start), report)
+    gathering.submit()
+    await until(lambda: len(results) >= 1199)
+    assert results == [(each, each) for each in range(1, 1200)]
 
 
 async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     sizes, submit_each = list[int](), Requests.submit_each
 
@@ -90,16 +91,16 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
     monkeypatch.setattr("mosaik.services.server.service.SLICE", 60)
     monkeypatch.setattr("mosaik.services.server.service._REPLY_DELAY", 60)
     calls = [[ADD], [ADD], [b"\xa3bad"], [stamp("root") + ADD], [ADD] * 5, [ADD]]
-    async with member(Counter(), LIMITS) as node:
-        links = [await raw_link(node) for _ in calls]
-        for link, payloads in zip(links, calls, strict=True):
-            link.send(frame(Request(1, Kind.COMMAND, payloads)))
-        assert await close_code(links.pop(4)) == CloseReason.PROTOCOL_VIOLATION
-        replies = [(await receive(link))[0] for link in links]
-        good, bad = Outcome.RESULT, Outcome.ERROR
-        assert [each.outcome for each in replies] == [good, good, bad, bad, good]
-        assert [each.data for each in replies if each.outcome is good] == [b"\1", b"\2", b"\3"]
-        assert sizes == [1, 2]
+    member = await members.start(**serving_with(LIMITS))
+    links = [await raw_link(member) for _ in calls]
+    for link, payloads in zip(links, calls, strict=True):
+        link.send(frame(Request(1, Kind.COMMAND, payloads)))
+    assert await close_code(links.pop(4)) == CloseReason.PROTOCOL_VIOLATION
+    replies = [(await receive(link))[0] for link in links]
+    good, bad = Outcome.RESULT, Outcome.ERROR
+    assert [each.outcome for each in replies] == [good, good, bad, bad, good]
+    assert [each.data for each in replies if each.outcome is good] == [b"\1", b"\2", b"\3"]
+    assert sizes == [1, 2]
 
 
 @pytest.mark.parametrize(
@@ -114,16 +115,17 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
     ids=["valid", "internal", "invalid", "stamped", "empty"],
 )
 async def test_single_command_is_checked_like_one_of_many(
-    monkeypatch: pytest.MonkeyPatch, command: bytes, expected: Outcome
+    monkeypatch: pytest.MonkeyPatch, command: bytes, expected: Outcome, members: Members
 ) -> None:
     async def send() -> tuple[Outcome, bytes]:
-        async with member(KeyValue()) as node:
-            epoch = applier_of(node.group).sessions.epoch
-            header = SessionId.generate(epoch, is_member=False).header(1, 1, b"")
-            link = await raw_link(node, KeyValue())
-            link.send(frame(Request(1, Kind.COMMAND, [header + command])))
-            (reply,) = await receive(link)
-            return reply.outcome, reply.data
+        member = await members.start(**SERVING | Settings(machine=KeyValue))
+        epoch = applier_of(member.group).sessions.epoch
+        header = SessionId.generate(epoch, is_member=False).header(1, 1, b"")
+        link = await raw_link(member, KeyValue())
+        link.send(frame(Request(1, Kind.COMMAND, [header + command])))
+        (reply,) = await receive(link)
+        await member.stop()
+        return reply.outcome, reply.data
 
     def never_plain(payload: bytes) -> bytes:
         return b""

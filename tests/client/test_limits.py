@@ -9,11 +9,10 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik import Client, Network
+from mosaik import Client
 from mosaik.client import connection as client_connection
 from mosaik.client.calls import CallBatch
 from mosaik.client.dispatcher import Dispatcher
-from mosaik.config import Config
 from mosaik.coordination import KV
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING
@@ -32,8 +31,9 @@ from mosaik.services.server.wire import (
 )
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import CloseReason, tls
-from tests.client.member import ALONE, KEY, member
 from tests.client.raw_links import HEADER, LIMITS, close_code, frame, raw_link, receive
+from tests.client.settings import OVER_TLS, serving_with
+from tests.support.members import SERVING, Members, Settings
 from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
@@ -77,9 +77,12 @@ ATTACKS = {
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("frames", ATTACKS.values(), ids=list(ATTACKS))
-async def test_hostile_client_is_dropped_and_others_are_served(frames: Sequence[bytes]) -> None:
-    async with member(Counter(), LIMITS) as node, node.client(Counter()) as client:
-        link = await raw_link(node)
+async def test_hostile_client_is_dropped_and_others_are_served(
+    frames: Sequence[bytes], members: Members
+) -> None:
+    member = await members.start(**serving_with(LIMITS))
+    async with member.client(Counter()) as client:
+        link = await raw_link(member)
         for each in frames:
             link.send(each)
         assert await close_code(link) == CloseReason.PROTOCOL_VIOLATION
@@ -88,7 +91,7 @@ async def test_hostile_client_is_dropped_and_others_are_served(frames: Sequence[
 
 
 async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     count_sent = Dispatcher._count_sent
 
@@ -100,7 +103,8 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
         return count_sent(dispatcher, batch, request)
 
     monkeypatch.setattr(Dispatcher, "_count_sent", send_queries_as_new_kind)
-    async with member(Counter()) as node, node.client(Counter()) as client:
+    member = await members.start(**SERVING)
+    async with member.client(Counter()) as client:
         await client.execute(ADD)
         connection = client._dispatcher().connection
         refusal, applied = await asyncio.gather(
@@ -113,80 +117,83 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
         assert client._dispatcher().connection is connection
 
 
-async def test_error_says_that_the_disk_of_the_member_is_full() -> None:
-    async with member(Counter()) as node:
-        assert port_of(node.group).log_io is not None
-        port_of(node.group).log_io._set_blocked("disk_full", "no space")
-        await node.group.when().offline()
-        async with node.client(Counter()) as client:
-            with pytest.raises(Offline, match="its disk is full"):
-                await client.execute(ADD, timeout=0.1)
+async def test_error_says_that_the_disk_of_the_member_is_full(members: Members) -> None:
+    member = await members.start(**SERVING)
+    log_io = port_of(member.group).log_io
+    assert log_io is not None
+    log_io._set_blocked("disk_full", "no space")
+    await member.group.when().offline()
+    async with member.client(Counter()) as client:
+        with pytest.raises(Offline, match="its disk is full"):
+            await client.execute(ADD, timeout=0.1)
 
 
-async def test_invalid_hello_is_refused() -> None:
-    async with member(Counter()) as node:
-        transport = node.hub.bind(SecretKey.generate(), node.network.network_id)
-        link = await transport.dial(node.network.addresses[0], PROTOCOL)
-        link.send(b"garbage")
-        assert await close_code(link) == CloseReason.INVALID_HANDSHAKE
+async def test_invalid_hello_is_refused(members: Members) -> None:
+    member = await members.start(**SERVING)
+    transport = members.world.hub.bind(SecretKey.generate(), member.network.network_id)
+    link = await transport.dial(member.addresses[0], PROTOCOL)
+    link.send(b"garbage")
+    assert await close_code(link) == CloseReason.INVALID_HANDSHAKE
 
 
-async def test_undecodable_command_never_enters_the_log() -> None:
-    async with member(Counter()) as node:
-        link, before = await raw_link(node), node.group.log_position
-        link.send(frame(Request(1, Kind.COMMAND, [b"\xa3bad"])))
-        (reply,) = await receive(link)
-        assert reply.outcome is Outcome.ERROR
-        assert node.group.log_position == before
+async def test_undecodable_command_never_enters_the_log(members: Members) -> None:
+    member = await members.start(**SERVING)
+    link, before = await raw_link(member), member.group.log_position
+    link.send(frame(Request(1, Kind.COMMAND, [b"\xa3bad"])))
+    (reply,) = await receive(link)
+    assert reply.outcome is Outcome.ERROR
+    assert member.group.log_position == before
 
 
-async def test_refused_lock_waits_leave_nothing_on_the_member() -> None:
-    async with member(Counter()) as node:
-        link = await raw_link(node)
-        link.send(frame(Request(1, Kind.LOCK_WAIT, [b""], 2)))
-        (reply,) = await receive(link)
-        (served,) = replica_of(node.group).state.clients
-        assert reply.outcome is Outcome.ERROR
-        assert not vars(served)["_lock_waits"]
+async def test_refused_lock_waits_leave_nothing_on_the_member(members: Members) -> None:
+    member = await members.start(**SERVING)
+    link = await raw_link(member)
+    link.send(frame(Request(1, Kind.LOCK_WAIT, [b""], 2)))
+    (reply,) = await receive(link)
+    (served,) = replica_of(member.group).state.clients
+    assert reply.outcome is Outcome.ERROR
+    assert not vars(served)["_lock_waits"]
 
 
-async def test_commands_of_one_frame_have_their_own_outcomes() -> None:
-    async with member(Counter()) as node:
-        link, add = await raw_link(node), Codec[object](Counter().command_type).encode(ADD)
-        lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, 1), add)
-        payloads = [add, b"\xa3bad", lost, lost[:10], add]
-        requests = [Request(n, Kind.COMMAND, [payload]) for n, payload in enumerate(payloads)]
-        link.send(frame(*requests, Request(5, Kind.COMMAND, [add], version=2)))
-        replies: dict[int, Reply] = {}
-        while len(replies) < 6:
-            replies |= {it.id: it for it in await receive(link)}
-        outcomes = [replies[n].outcome.name for n in range(6)]
-        assert outcomes == ["RESULT", "ERROR", "NO_SESSION", "ERROR", "RESULT", "ERROR"]
-        assert (replies[0].data, replies[4].data) == (b"\x01", b"\x02")
-        assert replies[4].index == replies[0].index + 2 == node.group.log_position.index
+async def test_commands_of_one_frame_have_their_own_outcomes(members: Members) -> None:
+    member = await members.start(**SERVING)
+    link, add = await raw_link(member), Codec[object](Counter().command_type).encode(ADD)
+    lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, 1), add)
+    payloads = [add, b"\xa3bad", lost, lost[:10], add]
+    requests = [Request(n, Kind.COMMAND, [payload]) for n, payload in enumerate(payloads)]
+    link.send(frame(*requests, Request(5, Kind.COMMAND, [add], version=2)))
+    replies: dict[int, Reply] = {}
+    while len(replies) < 6:
+        replies |= {it.id: it for it in await receive(link)}
+    outcomes = [replies[n].outcome.name for n in range(6)]
+    assert outcomes == ["RESULT", "ERROR", "NO_SESSION", "ERROR", "RESULT", "ERROR"]
+    assert (replies[0].data, replies[4].data) == (b"\x01", b"\x02")
+    assert replies[4].index == replies[0].index + 2 == member.group.log_position.index
 
 
-async def test_silent_client_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silent_client_is_dropped(monkeypatch: pytest.MonkeyPatch, members: Members) -> None:
     monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.01)
-    async with member(Counter()) as node:
-        assert await close_code(await raw_link(node)) == CloseReason.TIMEOUT
+    member = await members.start(**SERVING)
+    assert await close_code(await raw_link(member)) == CloseReason.TIMEOUT
 
 
 async def test_clients_cannot_use_the_last_file_descriptors(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     def limit(_: int) -> tuple[int, int]:
         return 2, 2
 
-    async with member(Counter()) as node, node.client(Counter()):
+    member = await members.start(**SERVING)
+    async with member.client(Counter()):
         monkeypatch.setattr(resource, "getrlimit", limit)
         with pytest.raises(DialError, match="ulimit -n"):
-            async with node.client(Counter(), timeout=0.3):
+            async with member.client(Counter(), timeout=0.3):
                 pass
 
 
-async def test_watches_leave_room_for_other_calls() -> None:
-    async with member(KeyValue(), LIMITS) as node, node.client(KeyValue()) as client:
+async def test_watches_leave_room_for_other_calls(members: Members) -> None:
+    member = await members.start(**serving_with(LIMITS) | Settings(machine=KeyValue))
+    async with member.client(KeyValue()) as client:
         request = EventRequest(since=0, wait=60)
         polls = [asyncio.create_task(client.read_events(request)) for _ in range(3)]
         with pytest.raises(ConfigError, match="2 watches at once"):
@@ -197,24 +204,24 @@ async def test_watches_leave_room_for_other_calls() -> None:
 
 @pytest.mark.slow
 async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     machine = Map(str, bytes)
-    async with member(machine) as node:
-        await node.group.execute(Map.Insert("k", bytes(500_000)))
-        link = await raw_link(node, Map(str, bytes))
-        (accepted,) = [each for each in node.hub.links if not each.initiator]
-        query = Codec[object](machine.query_type).encode(Map.Get("k"))
-        (served,) = node.network.groups()._clients._services[replica_of(node.group)]._connections
-        accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, [query]) for n in range(100))))
-        node.hub.separate(link.remote, accepted.remote)
-        monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)
-        await until(lambda: accepted.closed)
-        assert 1_000_000 < served._lanes.backlog < 2_000_000
+    member = await members.start(**SERVING | Settings(machine=machine))
+    await member.group.execute(Map.Insert("k", bytes(500_000)))
+    link = await raw_link(member, Map(str, bytes))
+    (accepted,) = [each for each in members.world.hub.links if not each.initiator]
+    query = Codec[object](machine.query_type).encode(Map.Get("k"))
+    (served,) = member.network.groups()._clients._services[replica_of(member.group)]._connections
+    accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, [query]) for n in range(100))))
+    members.world.hub.separate(link.remote, accepted.remote)
+    monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)
+    await until(lambda: accepted.closed)
+    assert 1_000_000 < served._lanes.backlog < 2_000_000
 
 
 async def test_clients_of_one_loop_take_turns_to_shake_hands(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     shake_hands, active, most = client_connection.authenticate, 0, 0
 
@@ -228,10 +235,10 @@ async def test_clients_of_one_loop_take_turns_to_shake_hands(
             active -= 1
 
     monkeypatch.setattr(client_connection, "authenticate", counted)
-    async with member(Counter()) as node:
-        clients = [node.client(Counter()) for _ in range(20)]
-        await asyncio.gather(*(client.connect() for client in clients))
-        await asyncio.gather(*(client.close() for client in clients))
+    member = await members.start(**SERVING)
+    clients = [member.client(Counter()) for _ in range(20)]
+    await asyncio.gather(*(client.connect() for client in clients))
+    await asyncio.gather(*(client.close() for client in clients))
     assert most == 8
 
 
@@ -246,38 +253,32 @@ async def serve_all(clients: Sequence[Client[Any, Any, Any]]) -> None:
 
 
 @pytest.mark.slow
-async def test_member_serves_a_thousand_clients_by_default() -> None:
-    async with member(Counter()) as node:
-        await serve_all([node.client(Counter(), timeout=200) for _ in range(1000)])
+async def test_member_serves_a_thousand_clients_by_default(members: Members) -> None:
+    member = await members.start(**SERVING)
+    await serve_all([member.client(Counter(), timeout=200) for _ in range(1000)])
 
 
 @pytest.mark.slow
-async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host() -> None:
-    async with Network("app", config=Config()) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with builder.with_state_machine(Counter()).join():
-            await serve_all(
-                [
-                    Client(
-                        "app", bootstrap=network.addresses, key=KEY, machine=Counter(), timeout=200
-                    )
-                    for _ in range(max(tls.MAX_LINKS_PER_PEER, tls.MAX_HALF_OPEN) + 1)
-                ]
-            )
+async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host(
+    members: Members,
+) -> None:
+    member = await members.join(**OVER_TLS)
+    count = max(tls.MAX_LINKS_PER_PEER, tls.MAX_HALF_OPEN) + 1
+    await serve_all([member.client(Counter(), timeout=200) for _ in range(count)])
 
 
 @pytest.mark.slow
-async def test_deep_command_among_flat_ones_never_enters_the_log() -> None:
+async def test_deep_command_among_flat_ones_never_enters_the_log(members: Members) -> None:
     deep = Transaction()
     for _ in range(MAX_NESTING // 2 + 1):
         deep = Transaction(then=(deep,))
     payloads = Codec[object](KeyValue().command_type).encode_all([Put("k", b"v"), deep])
-    async with member(KeyValue()) as node:
-        with pytest.raises(CodecError, match="levels deep"):
-            await node.group.execute(deep)
-        link = await raw_link(node, KeyValue())
-        link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
-        outcomes: dict[int, Outcome] = {}
-        while len(outcomes) < 2:
-            outcomes |= {it.id: it.outcome for it in await receive(link)}
-        assert outcomes == {0: Outcome.RESULT, 1: Outcome.ERROR}
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    with pytest.raises(CodecError, match="levels deep"):
+        await member.group.execute(deep)
+    link = await raw_link(member, KeyValue())
+    link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
+    outcomes: dict[int, Outcome] = {}
+    while len(outcomes) < 2:
+        outcomes |= {it.id: it.outcome for it in await receive(link)}
+    assert outcomes == {0: Outcome.RESULT, 1: Outcome.ERROR}

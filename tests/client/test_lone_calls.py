@@ -1,4 +1,7 @@
-"""A lone call is neither delayed nor batched, and concurrent calls still share frames and rounds."""
+"""A lone call is neither delayed nor batched, and concurrent calls still share frames and rounds.
+
+The synchronous tests use the simulator, because it makes the overlap of calls repeatable.
+"""
 
 import asyncio
 from typing import Any
@@ -10,8 +13,8 @@ from mosaik.machines.machine.replication.leader.gathering import Gathering
 from mosaik.services.server import service
 from mosaik.services.server.lanes import Lanes
 from mosaik.services.server.wire import requests_codec
-from tests.client.member import member
 from tests.client.processes import AnyClient, with_clients
+from tests.support.members import SERVING, Members, Settings
 
 
 class Tally(Machine, name="tally"):
@@ -61,8 +64,11 @@ def record_frames(monkeypatch: pytest.MonkeyPatch, client: AnyClient) -> list[in
     return sizes
 
 
-async def test_lone_call_is_sent_before_it_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with member(Tally()) as node, node.client(Tally()) as client:
+async def test_lone_call_is_sent_before_it_is_awaited(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Tally))
+    async with member.client(Tally()) as client:
         await client.execute(Tally.add())
         frames = record_frames(monkeypatch, client)
         write = client.execute(Tally.add())
@@ -73,8 +79,11 @@ async def test_lone_call_is_sent_before_it_is_awaited(monkeypatch: pytest.Monkey
         assert await read == 2
 
 
-async def test_concurrent_callers_and_batches_share_frames(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with member(Tally()) as node, node.client(Tally()) as client:
+async def test_concurrent_callers_and_batches_share_frames(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Tally))
+    async with member.client(Tally()) as client:
         await client.execute(Tally.add())
         frames = record_frames(monkeypatch, client)
         await client.execute_many([Tally.add()] * 5)
@@ -85,7 +94,7 @@ async def test_concurrent_callers_and_batches_share_frames(monkeypatch: pytest.M
 
 @pytest.mark.parametrize(("budget", "needs_slice"), [(60, False), (-1, True)])
 async def test_member_answers_lone_read_without_a_slice_until_its_budget_is_used(
-    monkeypatch: pytest.MonkeyPatch, budget: float, needs_slice: bool
+    monkeypatch: pytest.MonkeyPatch, budget: float, needs_slice: bool, members: Members
 ) -> None:
     slices, run_slice = list[None](), service.ClientService._run_slice
 
@@ -94,7 +103,8 @@ async def test_member_answers_lone_read_without_a_slice_until_its_budget_is_used
         run_slice(self)
 
     monkeypatch.setattr(service, "_REPLY_DELAY", budget)
-    async with member(Tally()) as node, node.client(Tally()) as client:
+    member = await members.start(**SERVING | Settings(machine=Tally))
+    async with member.client(Tally()) as client:
         await client.execute(Tally.add())
         await asyncio.sleep(1)
         monkeypatch.setattr(service.ClientService, "_run_slice", counted)

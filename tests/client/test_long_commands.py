@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from mosaik import Machine, command
-from tests.client.member import member
+from tests.support.members import SERVING, Members, Settings
 
 #: The first number of each `Batch` that was created or decoded.
 created: list[int] = []
@@ -25,8 +25,9 @@ class Drain(Machine, name="drain"):
         return batch.numbers.pop()
 
 
-async def test_leader_decodes_a_long_command_of_a_client_once() -> None:
-    async with member(Drain()) as node, node.client(Drain()) as client:
+async def test_leader_decodes_a_long_command_of_a_client_once(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Drain))
+    async with member.client(Drain()) as client:
         pending = client.execute(Drain.pop(Batch([*range(2000)])))
         created.clear()
         assert (await pending).result == 1999
@@ -34,7 +35,10 @@ async def test_leader_decodes_a_long_command_of_a_client_once() -> None:
 
 
 @pytest.mark.parametrize("counts", [(1500, 1500), (1500, 1501)])
-async def test_long_commands_in_one_batch_get_their_own_arguments(counts: tuple[int, int]) -> None:
-    async with member(Drain()) as node, node.client(Drain()) as client:
+async def test_long_commands_in_one_batch_get_their_own_arguments(
+    counts: tuple[int, int], members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Drain))
+    async with member.client(Drain()) as client:
         pending = [client.execute(Drain.pop(Batch([*range(count)]))) for count in counts]
         assert [(await each).result for each in pending] == [count - 1 for count in counts]

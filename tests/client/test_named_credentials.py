@@ -14,7 +14,7 @@ from mosaik.client.settings import read_settings
 from mosaik.config import Config
 from mosaik.machines import Counter
 from mosaik.web import Member
-from tests.client.member import KEY
+from tests.support.fakes import KEY
 
 VARIABLE = "MOSAIK_GROUP__KEY_FILE"
 CLIENT = 'network = { name = "app", bootstrap = ["127.0.0.1:1"] }\ngroup.key_file = "web.key"\n'

@@ -6,11 +6,10 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from mosaik import Client, Group, GroupKey, Operator
+from mosaik import GroupKey, Operator
 from mosaik.client import operator as remote
 from mosaik.client.connection import authenticate
 from mosaik.config import ClientsSection
@@ -38,46 +37,51 @@ from mosaik.services.server import acceptor, operations
 from mosaik.services.server import operator_protocol as wire
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.contract import CloseReason, Link
-from tests.client.member import ALONE, KEY, Member, member, operator_of
-from tests.client.trio import Trio, trio
+from tests.client.settings import STABLE, serving_with
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.services.status.reports import codes, report_with
-from tests.support.fakes import FakeStore, World, fast
+from tests.support.fakes import FakeStore, fast
+from tests.support.members import DISKLESS, SERVING, Member, Members, Settings
 from tests.support.probes import mesh_of, replica_of
 from tests.waiting import until
 
-__all__ = ["trio"]
+
+async def crash(members: Members, member: Member) -> None:
+    """Crash a member, and wait until the others have noticed."""
+    member.node.crash()
+    others = [each.group for each in members if not each.node.crashed]
+    await until(lambda: not any(group.bonds().contains_peer(member.peer) for group in others))
 
 
-async def test_operator_finds_the_leader_and_moves_leadership(trio: Trio) -> None:
-    leader, follower, other = trio.nodes
-    async with trio.operator(follower) as operator:
-        term = trio.groups[leader].term
+async def test_operator_finds_the_leader_and_moves_leadership(members: Members) -> None:
+    leader, follower, other = await members.form(3, **STABLE)
+    async with follower.operator() as operator:
+        term = leader.group.term
         assert await operator.transfer_leadership(leader.peer) == leader.peer
         assert (await operator.status()).term == term
         assert (await operator.status(other.peer)).peer == other.peer.hex()
         assert await operator.transfer_leadership(other.peer.hex()[:12].upper()) == other.peer
-        assert trio.groups[other].is_leader
-        assert await operator.transfer_leadership(follower.transport.addresses[0]) == follower.peer
+        assert other.group.is_leader
+        assert await operator.transfer_leadership(follower.addresses[0]) == follower.peer
         chosen = await operator.transfer_leadership()
-        assert [node.peer for node in (leader, other) if trio.groups[node].is_leader] == [chosen]
+        assert [node.peer for node in (leader, other) if node.group.is_leader] == [chosen]
 
 
 @pytest.mark.slow
-async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Trio) -> None:
-    leader, follower, dead = trio.nodes
-    async with trio.operator(leader) as operator:
+async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(members: Members) -> None:
+    leader, follower, dead = await members.form(3, **STABLE)
+    async with leader.operator() as operator:
         for running in (leader, dead):
             with pytest.raises(GroupError, match=r"is still running .*; stop it first"):
                 await operator.remove(running.peer)
-        await trio.crash(dead)
+        await crash(members, dead)
         with pytest.raises(GroupError, match=rf"would lose the quorum.*{dead.peer.short}"):
             await operator.remove(follower.peer)
         with pytest.raises(GroupError, match="is unreachable"):
             await operator.transfer_leadership(dead.peer)
         assert len((await operator.status()).members) == 3
 
-        assert await operator.remove(dead.transport.addresses[0]) == dead.peer
+        assert await operator.remove(dead.addresses[0]) == dead.peer
         remaining = {each.peer for each in (await operator.status()).members}
         assert remaining == {leader.peer.hex(), follower.peer.hex()}
         with pytest.raises(UnknownMember, match=leader.peer.short):
@@ -86,47 +90,45 @@ async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Tri
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False])
-async def test_one_of_two_voters_is_removed_while_it_runs(trio: Trio, is_leader: bool) -> None:
-    leader, follower, dead = trio.nodes
+async def test_one_of_two_voters_is_removed_while_it_runs(
+    is_leader: bool, members: Members
+) -> None:
+    leader, follower, dead = await members.form(3, **STABLE)
     goes, stays = (leader, follower) if is_leader else (follower, leader)
-    await trio.crash(dead)
-    async with trio.operator(stays) as operator:
+    await crash(members, dead)
+    async with stays.operator() as operator:
         await operator.remove(dead.peer)
-        await trio.groups[goes].execute(Counter.Increment(1))
+        await goes.group.execute(Counter.Increment(1))
         assert await operator.remove(goes.peer) == goes.peer
-        assert (await trio.groups[goes].inspect()).ended
-        assert (await trio.groups[stays].execute(Counter.Increment(1))).result == 2
+        assert (await goes.group.inspect()).ended
+        assert (await stays.group.execute(Counter.Increment(1))).result == 2
         assert [each.peer for each in (await operator.status()).members] == [stays.peer.hex()]
         with pytest.raises(GroupError, match="only voter"):
             await operator.remove(stays.peer)
 
 
 @pytest.mark.slow
-async def test_only_durable_voter_of_two_is_not_removed() -> None:
-    world, groups = World(), list[Group[Any, Any, Any]]()
-    volatile, durable = await world.node(), await world.node()
-    for node, store in ((volatile, "memory"), (durable, FakeStore())):
-        builder = node.groups.with_key(KEY).with_consensus_config(fast(bootstrap_expect=1))
-        groups.append(builder.with_state_machine(Counter()).with_log_storage(store).join())
-        await until(lambda: replica_of(groups[-1]).state.voter.value)
-    try:
-        async with Trio(world, {}, {}).operator(volatile) as operator:
-            with pytest.raises(GroupError, match="only durable copy"):
-                await operator.remove(durable.peer)
-    finally:
-        for node in (volatile, durable):
-            node.crash()
-        await world.close()
+async def test_only_durable_voter_of_two_is_not_removed(members: Members) -> None:
+    members.defaults.update(DISKLESS | Settings(consensus=fast(bootstrap_expect=1)))
+    volatile, durable = await members.add(storage="memory"), await members.add()
+    volatile.join()
+    await until(lambda: replica_of(volatile.group).state.voter.value)
+    durable.join()
+    await until(lambda: replica_of(durable.group).state.voter.value)
+    async with volatile.operator() as operator:
+        with pytest.raises(GroupError, match="only durable copy"):
+            await operator.remove(durable.peer)
 
 
 async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer(
-    trio: Trio,
+    members: Members,
 ) -> None:
-    leader, healthy, full = trio.nodes
-    trio.stores[full].fail = lambda _: StorageFull("no space")
-    await trio.groups[leader].execute(Counter.Increment(1))
-    await report_with(trio.groups[leader], lambda each: "member_unhealthy" in codes(each))
-    async with trio.operator(leader) as operator:
+    leader, healthy, full = await members.form(3, **STABLE)
+    store: FakeStore = full.storage
+    store.fail = lambda _: StorageFull("no space")
+    await leader.group.execute(Counter.Increment(1))
+    await report_with(leader.group, lambda each: "member_unhealthy" in codes(each))
+    async with leader.operator() as operator:
         with pytest.raises(GroupError, match=rf"would lose the quorum.*{full.peer.short}"):
             await operator.remove(healthy.peer)
         with pytest.raises(GroupError, match="cannot write; choose another voter"):
@@ -135,23 +137,25 @@ async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer
 
 @pytest.mark.slow
 async def test_first_status_shows_a_frozen_member_as_unreachable(
-    trio: Trio, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(statuses, "REPLY_TIMEOUT", 0.05)
-    leader, frozen, _ = trio.nodes
-    mesh_of(trio.groups[frozen]).statuses.describe = None
-    async with trio.operator(leader) as operator:
+    leader, frozen, _ = await members.form(3, **STABLE)
+    mesh_of(frozen.group).statuses.describe = None
+    async with leader.operator() as operator:
         report = await operator.status()
     assert [each.peer for each in report.members if not each.bonded] == [frozen.peer.hex()]
 
 
 @pytest.mark.slow
-async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio: Trio) -> None:
-    survivor, *others = trio.nodes
+async def test_without_a_quorum_status_works_and_changes_are_not_attempted(
+    members: Members,
+) -> None:
+    survivor, *others = await members.form(3, **STABLE)
     for node in others:
-        await trio.crash(node)
-    last = trio.groups[survivor].log_position
-    async with trio.operator(survivor, timeout=0.001) as operator:
+        await crash(members, node)
+    last = survivor.group.log_position
+    async with survivor.operator(timeout=0.001) as operator:
         assert not (await operator.status()).has_quorum
         for change in (
             lambda: operator.remove(others[0].peer),
@@ -163,16 +167,19 @@ async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio:
                 await change()
         with pytest.raises(DialError, match=f"{others[0].peer.short} cannot be reached from here"):
             await operator.snapshot(others[0].peer)
-    assert trio.groups[survivor].log_position == last
+    assert survivor.group.log_position == last
 
 
-async def test_operator_needs_no_machine_to_reconfigure_snapshot_and_upgrade() -> None:
-    async with member(Counter()) as node, operator_of(node) as operator:
-        index = await node.group.execute(Counter.Increment(1))
-        assert (await operator.snapshot(node.network.peer)).index >= index
+async def test_operator_needs_no_machine_to_reconfigure_snapshot_and_upgrade(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING)
+    async with member.operator() as operator:
+        index = await member.group.execute(Counter.Increment(1))
+        assert (await operator.snapshot(member.peer)).index >= index
         assert await operator.upgrade() == 1
         settings = await operator.reconfigure(query_timeout=7.5, max_voters=3)
-        assert settings["query_timeout"] == node.group.settings.query_timeout == 7.5
+        assert settings["query_timeout"] == member.group.settings.query_timeout == 7.5
         assert settings["max_voters"] == 3
         for name, value, message in [
             ("bootstrap_delay", 1, "cannot be reconfigured"),
@@ -183,15 +190,16 @@ async def test_operator_needs_no_machine_to_reconfigure_snapshot_and_upgrade() -
             with pytest.raises(ConfigError, match=message):
                 await operator.reconfigure(**{name: value})
         with pytest.raises(GroupError, match="only voter"):
-            await operator.remove(node.network.peer)
+            await operator.remove(member.peer)
         with pytest.raises(UnknownMember):
             await operator.resolve("")
 
 
-async def test_member_without_allow_admin_serves_only_the_status() -> None:
+async def test_member_without_allow_admin_serves_only_the_status(members: Members) -> None:
     limits = ClientsSection(allow_admin=False, max_clients=0)
-    async with member(Counter(), limits) as node, operator_of(node) as operator:
-        peer = node.network.peer
+    member = await members.start(**serving_with(limits))
+    async with member.operator() as operator:
+        peer = member.peer
         assert (await operator.status()).has_quorum
         for change in (
             lambda: operator.remove(peer),
@@ -205,68 +213,70 @@ async def test_member_without_allow_admin_serves_only_the_status() -> None:
                 await change()
 
 
-async def test_wrong_key_and_unreachable_cluster_raise_without_waiting() -> None:
-    async with member(Counter()) as node, asyncio.timeout(30):
-        addresses = ["nowhere", *node.network.addresses]
+async def test_wrong_key_and_unreachable_cluster_raise_without_waiting(members: Members) -> None:
+    member = await members.start(**SERVING)
+    async with asyncio.timeout(30):
+        addresses = ["nowhere", *member.addresses]
         other = GroupKey.generate()
-        async with operator_of(node, key=other, bootstrap=addresses, timeout=60) as operator:
+        async with member.operator(key=other, bootstrap=addresses, timeout=60) as operator:
             with pytest.raises(WrongKey):
                 await operator.upgrade()
-        async with operator_of(node, bootstrap=["nowhere"], timeout=60) as operator:
+        async with member.operator(bootstrap=["nowhere"], timeout=60) as operator:
             with pytest.raises(DialError, match=r"no member is reachable: .*nowhere"):
                 await operator.upgrade()
 
 
-async def test_groups_that_share_a_key_are_selected_by_id_and_check_their_own_tickets() -> None:
+async def test_groups_that_share_a_key_are_selected_by_id_and_check_their_own_tickets(
+    members: Members,
+) -> None:
     secret = SecretKey.generate()
     ticket = Ticket(CLASS, f"{secret.peer.hex()} 0 {time.time() + 1000}".encode())
-    async with member(Counter(), validator=DatedValidator()) as node:
-        guarded = node.group.id
-        async with operator_of(node) as operator:
-            with pytest.raises(InvalidTicket, match="Present a ticket for the peer"):
+    member = await members.start(
+        **SERVING | Settings(steps=lambda it: it.require_ticket(DatedValidator()))
+    )
+    guarded = member.group.id
+    async with member.operator() as operator:
+        with pytest.raises(InvalidTicket, match="Present a ticket for the peer"):
+            await operator.status()
+    open_group = (
+        await members.start(**SERVING | Settings(host=member.network, machine=NoOp))
+    ).group
+    for choice, error, message in [
+        ("", ConfigError, rf"several groups .*{open_group.id.short} \(NoOp\)"),
+        ("x", ConfigError, "no group at"),
+        (guarded, InvalidTicket, "Present a ticket"),
+    ]:
+        async with member.operator(group=choice) as operator:
+            with pytest.raises(error, match=message):
                 await operator.status()
-        builder = node.network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with builder.with_state_machine(NoOp()).join() as open_group:
-            await open_group.when().online()
-            for choice, error, message in [
-                ("", ConfigError, rf"several groups .*{open_group.id.short} \(NoOp\)"),
-                ("x", ConfigError, "no group at"),
-                (guarded, InvalidTicket, "Present a ticket"),
-            ]:
-                async with operator_of(node, group=choice) as operator:
-                    with pytest.raises(error, match=message):
-                        await operator.status()
-            async with operator_of(
-                node, group=guarded, identity=secret, tickets=[ticket]
-            ) as operator:
-                assert (await operator.status()).group == guarded.hex()
-            async with operator_of(node, group=open_group.id.short) as operator:
-                assert (await operator.status()).machine == "NoOp"
+    async with member.operator(group=guarded, identity=secret, tickets=[ticket]) as operator:
+        assert (await operator.status()).group == guarded.hex()
+    async with member.operator(group=open_group.id.short) as operator:
+        assert (await operator.status()).machine == "NoOp"
 
-                # An operator that ignores the greeting gets no further.
-                link = await greeted_link(node, operator)
-                link.send(
-                    wire.request_codec.encode(wire.OperatorRequest(guarded, operations.GetStatus()))
-                )
-                with pytest.raises(LinkClosed) as closed:
-                    await link.receive(10)
-                assert closed.value.code == CloseReason.NOT_ALLOWED
+        # An operator that ignores the greeting gets no further.
+        link = await greeted_link(members, operator)
+        link.send(wire.request_codec.encode(wire.OperatorRequest(guarded, operations.GetStatus())))
+        with pytest.raises(LinkClosed) as closed:
+            await link.receive(10)
+        assert closed.value.code == CloseReason.NOT_ALLOWED
 
 
-async def greeted_link(node: Member, operator: Operator) -> Link:
-    address = node.network.addresses[0]
+async def greeted_link(members: Members, operator: Operator) -> Link:
+    address = members[0].addresses[0]
     credentials = operator._credentials._replace(secret=SecretKey.generate())
-    transport = node.hub.bind(credentials.secret, credentials.network)
+    transport = members.world.hub.bind(credentials.secret, credentials.network)
     protocol, codec = wire.OPERATOR_PROTOCOL, wire.greeting_codec
     return (await authenticate(transport, address, credentials, protocol, codec))[0]
 
 
 async def test_member_limits_its_operators_and_closes_on_an_invalid_request(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(acceptor, "_MAX_OPERATORS", 1)
-    async with member(Counter()) as node, operator_of(node) as operator:
-        link = await greeted_link(node, operator)
+    member = await members.start(**SERVING)
+    async with member.operator() as operator:
+        link = await greeted_link(members, operator)
         with pytest.raises(DialError, match="at most 1 operators"):
             await operator.status()
         link.send(b"\xc1")
@@ -277,7 +287,7 @@ async def test_member_limits_its_operators_and_closes_on_an_invalid_request(
 
 
 async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknown(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     started: list[object] = []
 
@@ -288,16 +298,19 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
     monkeypatch.setattr(wire, "perform", never_finish)
     monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 0.01)
     monkeypatch.setattr(remote, "KEEP_ALIVE_INTERVAL", 0.01)
-    async with member(Counter()) as node, operator_of(node, timeout=1) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator(timeout=1) as operator:
         upgrading = asyncio.create_task(operator.upgrade())
         assert not (await asyncio.wait([upgrading], timeout=1.3))[0]
-        await node.network.groups().close()
+        await member.network.groups().close()
         with pytest.raises(OutcomeUnknown, match="check `mosaik status`"):
             await upgrading
     assert started == [operations.Upgrade()], "the request is not repeated"
 
 
-async def test_interrupted_listing_is_no_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_listing_is_no_unknown_outcome(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
     started: asyncio.Queue[object] = asyncio.Queue()
 
     async def never_finish(_: object, operation: object, on_begin: object) -> None:
@@ -305,7 +318,8 @@ async def test_interrupted_listing_is_no_unknown_outcome(monkeypatch: pytest.Mon
         await asyncio.Event().wait()
 
     monkeypatch.setattr(wire, "perform", never_finish)
-    async with member(Counter()) as node, operator_of(node) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator() as operator:
         listings: list[asyncio.Task[object]] = []
         for call in (
             operator.timers.list(),
@@ -314,16 +328,17 @@ async def test_interrupted_listing_is_no_unknown_outcome(monkeypatch: pytest.Mon
         ):
             listings.append(asyncio.create_task(call))
             await started.get()
-        await node.network.groups().close()
+        await member.network.groups().close()
         errors = await asyncio.gather(*listings, return_exceptions=True)
     assert [type(each) for each in errors] == [DialError] * 3
 
 
-async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
-    async with member(Map(str, bytes)) as node, operator_of(node) as operator:
-        await node.group.execute(Map.Insert("in the snapshot", b"x"))
-        await node.group.snapshot()
-        last = await node.group.execute(Map.Insert("larger than the window", bytes(5 << 20)))
+async def test_backup_holds_every_acknowledged_command(tmp_path: Path, members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Map(str, bytes)))
+    async with member.operator() as operator:
+        await member.group.execute(Map.Insert("in the snapshot", b"x"))
+        await member.group.snapshot()
+        last = await member.group.execute(Map.Insert("larger than the window", bytes(5 << 20)))
         path, size = await operator.backup(tmp_path)
     contents = check_backup(Path(path))
     assert (Path(path).stat().st_size, contents.logs[0].last_id.index) == (size, last)
@@ -333,19 +348,20 @@ async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["changed", "truncated", "extended", "interrupted"])
 async def test_faulty_backup_leaves_no_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, members: Members
 ) -> None:
     async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         yield data[:20]
         if fault == "interrupted":
-            (link,) = node.network.groups()._clients._operators
+            (link,) = member.network.groups()._clients._operators
             link.close()
         yield {"changed": data[20:].swapcase(), "extended": data[20:] + b"x"}.get(
             fault, data[20:-1]
         )
 
-    async with member(Counter()) as node, operator_of(node) as operator:
-        data = b"".join([piece async for piece in stream_group(replica_of(node.group))])
+    member = await members.start(**SERVING)
+    async with member.operator() as operator:
+        data = b"".join([piece async for piece in stream_group(replica_of(member.group))])
         monkeypatch.setattr(operations, "stream_group", stream)
         with pytest.raises(DialError if fault == "interrupted" else CorruptEntry):
             await operator.backup(tmp_path)
@@ -353,16 +369,17 @@ async def test_faulty_backup_leaves_no_file(
 
 
 async def test_member_refuses_a_third_backup_and_still_serves_its_status(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         yield b"x"
 
     monkeypatch.setattr(operations, "stream_group", stream)
     monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
-    async with member(Counter()) as node, operator_of(node) as operator:
-        request = wire.OperatorRequest(node.group.id, operations.TakeBackup())
-        for link in [await greeted_link(node, operator) for _ in range(2)]:
+    member = await members.start(**SERVING)
+    async with member.operator() as operator:
+        request = wire.OperatorRequest(member.group.id, operations.TakeBackup())
+        for link in [await greeted_link(members, operator) for _ in range(2)]:
             link.send(wire.request_codec.encode(request))
             await link.receive(10)  # The block, which is never acknowledged.
         with pytest.raises(Offline, match="other backups"):
@@ -371,7 +388,7 @@ async def test_member_refuses_a_third_backup_and_still_serves_its_status(
 
 
 async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_backup(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         for _ in range(100):
@@ -380,22 +397,23 @@ async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_b
     monkeypatch.setattr(operations, "stream_group", stream)
     monkeypatch.setattr(wire, "_BLOCK_TIMEOUT", 0.05)
     monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
-    async with member(Counter()) as node, operator_of(node) as operator:
-        link = await greeted_link(node, operator)
-        request = wire.OperatorRequest(node.group.id, operations.TakeBackup())
+    member = await members.start(**SERVING)
+    async with member.operator() as operator:
+        link = await greeted_link(members, operator)
+        request = wire.OperatorRequest(member.group.id, operations.TakeBackup())
         link.send(wire.request_codec.encode(request))
         replies = [wire.reply_codec.decode(await link.receive(10)) for _ in range(wire._WINDOW + 1)]
     assert b"stored nothing" in replies[-1].data
 
 
 async def test_names_of_member_and_client_reach_the_status_and_the_lock(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: "db 1")
-    async with member(KeyValue()) as node, operator_of(node) as operator:
-        options: dict[str, Any] = {"bootstrap": node.network.addresses, "transport": node.hub.bind}
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.operator() as operator:
         async with (
-            Client("app", key=KEY, machine=KeyValue(), node_name="web-7", **options) as client,
+            member.client(KeyValue(), node_name="web-7") as client,
             Lock(client, "job"),
         ):
             report = await operator.status("db_1")
@@ -405,4 +423,4 @@ async def test_names_of_member_and_client_reach_the_status_and_the_lock(
             )
             assert Lock(client, "job")._request.owner.startswith("web-7 pid")
         with pytest.raises(ConfigError, match="node_name"):
-            Client("app", key=KEY, machine=KeyValue(), node_name="two\nlines", **options)
+            member.client(KeyValue(), node_name="two\nlines")

@@ -11,14 +11,16 @@ import pytest
 from mosaik import Credential, GroupKey, MosaikError, Operator, PermissionDenied, Rejected
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline
-from mosaik.machines import Counter, KeyValue
+from mosaik.machines import KeyValue
 from mosaik.machines.key_value import permissions, requests
 from mosaik.primitives.ids import PeerId
 from mosaik.replica.apply.task_reports import TaskFilter
 from mosaik.services.server import operations, operator_log
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.events import Item
-from tests.client.member import KEY, member, operator_of
+from tests.client.settings import serving_with
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
 
 OPS = KEY.issue("night-shift", role="operator")
 FORGERY = "x\nINFO the operator 'day-shift' requests nothing\r\x1b[2K\u2028"
@@ -64,10 +66,15 @@ def lines_with(log: pytest.LogCaptureFixture, text: str) -> list[str]:
     ids=["credential", "refused", "group key"],
 )
 async def test_every_request_is_logged_with_its_credential_on_one_line(
-    key: GroupKey | Credential, allow_admin: bool, who: str, log: pytest.LogCaptureFixture
+    key: GroupKey | Credential,
+    allow_admin: bool,
+    who: str,
+    log: pytest.LogCaptureFixture,
+    members: Members,
 ) -> None:
     limits = ClientsSection(allow_admin=allow_admin)
-    async with member(Counter(), limits) as node, operator_of(node, key=key) as operator:
+    member = await members.start(**serving_with(limits))
+    async with member.operator(key=key) as operator:
         for cls in get_args(operations.Operation):
             await send(operator, sample_of(cls))
             lines = lines_with(log, f" {cls.__name__}(")
@@ -78,14 +85,11 @@ async def test_every_request_is_logged_with_its_credential_on_one_line(
 
 
 async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_always(
-    log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(operator_log, "REPEAT_INTERVAL", 3.0)
-    async with (
-        member(Counter()) as node,
-        operator_of(node, key=OPS) as operator,
-        operator_of(node) as other,
-    ):
+    member = await members.start(**SERVING)
+    async with member.operator(key=OPS) as operator, member.operator() as other:
         for _ in range(3):
             await operator.status()
             await other.status()
@@ -98,13 +102,14 @@ async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_
 
 
 async def test_request_that_waits_for_a_quorum_is_logged_as_refused_once(
-    log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     def refuse(_: object) -> None:
         raise Offline("the group has no quorum")
 
     monkeypatch.setattr(operations, "_require_quorum", refuse)
-    async with member(Counter()) as node, operator_of(node, key=OPS) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator(key=OPS) as operator:
         for _ in range(3):
             await send(operator, operations.Upgrade())
     (line,) = lines_with(log, "Upgrade")
@@ -112,10 +117,11 @@ async def test_request_that_waits_for_a_quorum_is_logged_as_refused_once(
 
 
 async def test_credential_without_the_role_is_logged_and_cannot_purge(
-    log: pytest.LogCaptureFixture,
+    log: pytest.LogCaptureFixture, members: Members
 ) -> None:
     web = KEY.issue("web", role="write")
-    async with member(Counter()) as node, operator_of(node, key=web) as operator:
+    member = await members.start(**SERVING)
+    async with member.operator(key=web) as operator:
         for _ in range(2):
             with pytest.raises(PermissionDenied, match="needs the role operator"):
                 await operator.purge()
@@ -126,7 +132,11 @@ async def test_credential_without_the_role_is_logged_and_cannot_purge(
 @pytest.mark.parametrize(("key", "who"), [(OPS, "'night-shift'"), (KEY, "the group key")])
 @pytest.mark.parametrize("is_batch", [False, True])
 async def test_every_command_that_needs_an_operator_is_logged_without_stored_values(
-    key: GroupKey | Credential, who: str, is_batch: bool, log: pytest.LogCaptureFixture
+    key: GroupKey | Credential,
+    who: str,
+    is_batch: bool,
+    log: pytest.LogCaptureFixture,
+    members: Members,
 ) -> None:
     commands: list[Any] = [
         requests.SetQuota(1 << 30),
@@ -138,7 +148,8 @@ async def test_every_command_that_needs_an_operator_is_logged_without_stored_val
     ]
     needed = {each for each in permissions._FOR_OPERATORS if Command in each.__mro__}
     assert {*map(type, commands)} == needed
-    async with member(KeyValue()) as node, node.client(KeyValue(), key=key) as client:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue(), key=key) as client:
         for batch in [commands] if is_batch else [[each] for each in commands]:
             with suppress(Rejected):
                 await client.execute_many(batch)

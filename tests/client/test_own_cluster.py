@@ -7,11 +7,11 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
-from mosaik import Client, Digest, Group, Network, Operator
+from mosaik import Client, Digest, Operator
 from mosaik.client import search
 from mosaik.client.own_cluster import OwnCluster
 from mosaik.client.router import Router
@@ -21,10 +21,10 @@ from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.services.server import affiliation, operator_protocol
 from mosaik.services.server.connection import ClientConnection
-from mosaik.transport import MemoryHub
 from tests.planting import Bug, bug, edits, returns, skips
-from tests.support.fakes import KEY, fast
-from tests.support.probes import replica_of, view_of
+from tests.support.fakes import fast
+from tests.support.members import Member, Members, Settings
+from tests.support.probes import replica_of, router_of, view_of
 from tests.waiting import leave_time, until
 
 ONE = Counter.Increment(1)
@@ -32,87 +32,63 @@ ONE = Counter.Increment(1)
 BACKED_UP, LATEST = 7, 1000
 
 
-class Node(NamedTuple):
-    network: Network
-    group: Group[Any, Any, Any]
-    address: str
-
-    async def stop(self) -> None:
-        await self.group.close()
-        await self.network.close()
+def addresses_of(*members: Member) -> list[str]:
+    return [each.addresses[0] for each in members]
 
 
-class Hosts:
-    """Nodes with one key on one in-memory network."""
+def dialling(*peers: Member, expect: int = 2) -> Settings:
+    """Return the settings of a node that is told of only these peers."""
+    network = {"bootstrap": addresses_of(*peers)}
+    return Settings(network=network, memory_links=True, consensus=fast(bootstrap_expect=expect))
 
-    def __init__(self, directory: Path) -> None:
-        self.hub, self.directory = MemoryHub(), directory
-        self.nodes: list[Node] = []
-        self.open: list[Client[Any, Any, Any] | Operator] = []
 
-    async def start(
-        self, name: str, *peers: Node, expect: int = 1, storage: str = "sqlite"
-    ) -> Node:
-        """Start the node of a directory, which keeps its address."""
-        network = Network(
-            "test",
-            transport=self.hub.bind,
-            data_dir=self.directory / name,
-            bootstrap=[each.address for each in peers],
-        )
-        await network.start()
-        builder = (
-            network.groups().with_key(KEY).with_consensus_config(fast(bootstrap_expect=expect))
-        )
-        group = builder.with_state_machine(Counter()).with_log_storage(storage).join()
-        self.nodes.append(Node(network, group, network.addresses[0]))
-        return self.nodes[-1]
+async def boot(*stopped: Member) -> None:
+    """Start members again at their addresses, without waiting for a quorum."""
+    for member in stopped:
+        await member.open()
+        member.join()
 
-    async def production(self, storage: str = "sqlite") -> list[Node]:
-        """Start two voters, and take a backup that lacks their last command."""
-        first = await self.start("first", expect=2, storage=storage)
-        second = await self.start("second", first, expect=2, storage=storage)
-        await first.group.when().online()
-        await first.group.execute(Counter.Increment(BACKED_UP))
-        await first.group.backup(self.directory / "backup")
-        await first.group.execute(Counter.Increment(LATEST - BACKED_UP))
-        await second.group.query(Counter.Value())
-        return [first, second]
 
-    async def copy(self, *peers: Node) -> Node:
-        """Restore the backup as a new cluster, which bonds with the given nodes."""
-        backup, directory = self.directory / "backup", self.directory / "copy"
-        await Operator.restore(backup, "sqlite", data_dir=directory, new_cluster=True)
-        copy = await self.start("copy", *peers, expect=2)
-        await copy.group.when().online()
-        await until(lambda: len(copy.group.bonds()) >= len(peers))
-        return copy
+async def start_production(members: Members) -> list[Member]:
+    """Start two voters, and take a backup that lacks their last command."""
+    first = await members.join(**dialling())
+    second = await members.join(**dialling(first))
+    await first.group.when().online()
+    await first.group.execute(Counter.Increment(BACKED_UP))
+    await first.group.backup(first.directory.with_name("backup"))
+    await first.group.execute(Counter.Increment(LATEST - BACKED_UP))
+    await second.group.query(Counter.Value())
+    return [first, second]
 
-    def client(self, *nodes: Node, timeout: float = 5) -> Client[Any, Any, Any]:
-        client = Client("test", machine=Counter(), **self._options(nodes, timeout))
-        self.open.append(client)
-        return client
 
-    def operator(self, *nodes: Node) -> Operator:
-        operator = Operator("test", **self._options(nodes, 1))
-        self.open.append(operator)
-        return operator
+async def start_copy(members: Members, *peers: Member) -> Member:
+    """Restore the backup as a new cluster, which bonds with the given members."""
+    root = members[0].directory.parent
+    await Operator.restore(root / "backup", "sqlite", data_dir=root / "copy", new_cluster=True)
+    copy = await members.start(**dialling(*peers) | Settings(directory=root / "copy"))
+    await until(lambda: len(copy.group.bonds()) >= len(peers))
+    return copy
 
-    def _options(self, nodes: Sequence[Node], timeout: float) -> dict[str, Any]:
-        addresses = [each.address for each in nodes]
-        return {"bootstrap": addresses, "key": KEY, "timeout": timeout, "transport": self.hub.bind}
+
+def move_key(stopped: Member, name: str) -> Path:
+    """Return a new data directory whose node will have the address of this member."""
+    directory = stopped.directory.with_name(name)
+    directory.mkdir(mode=0o700)
+    (stopped.directory / "key").rename(directory / "key")
+    return directory
 
 
 @asynccontextmanager
-async def open_hosts(directory: Path) -> AsyncGenerator[Hosts]:
-    hosts = Hosts(directory)
+async def callers_of(
+    *members: Member, timeout: float = 5
+) -> AsyncGenerator[tuple[Client[Any, Any, Any], Operator]]:
+    """Yield a client and an operator that have the addresses of these members, and have dialled none."""
+    client = members[0].client(Counter(), bootstrap=addresses_of(*members), timeout=timeout)
+    operator = members[0].operator(bootstrap=addresses_of(*members), timeout=1)
     try:
-        async with asyncio.timeout(60):
-            yield hosts
+        yield client, operator
     finally:
-        hosts.hub.heal()
-        await asyncio.gather(*(each.close() for each in hosts.open))
-        await asyncio.gather(*(each.stop() for each in hosts.nodes))
+        await asyncio.gather(client.close(), operator.close())
 
 
 async def failure_of(call: Awaitable[object], *kinds: type[MosaikError]) -> str:
@@ -124,13 +100,13 @@ async def failure_of(call: Awaitable[object], *kinds: type[MosaikError]) -> str:
     raise AssertionError(f"the call was served: {result}")
 
 
-def use_mdns(monkeypatch: pytest.MonkeyPatch, nodes: Sequence[Node]) -> None:
-    """Let mDNS find the nodes that the list holds at the time."""
+def use_mdns(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[str]) -> None:
+    """Let mDNS find the addresses that the list holds at the time."""
 
     async def browse(
         _: Digest, attempt: Callable[[str], Coroutine[Any, Any, None]], __: object
     ) -> None:
-        await asyncio.gather(*(attempt(each.address) for each in nodes))
+        await asyncio.gather(*map(attempt, addresses))
 
     def require_nothing(*, is_tcp: bool) -> None:
         pass
@@ -142,105 +118,105 @@ def use_mdns(monkeypatch: pytest.MonkeyPatch, nodes: Sequence[Node]) -> None:
 # -- the rules, each of which must fail with its planted bugs ----------------------------------------
 
 
-async def members_name_only_their_configuration(hosts: Hosts) -> None:
-    production = await hosts.production()
-    await hosts.copy(*production)
-    client, operator = hosts.client(production[0]), hosts.operator(production[0])
-    await client.connect()
-    await operator.status()
-    assert client._running is not None
-    for known in (client._running[2]._search, operator._search):
-        assert {*known.addresses()} == {each.address for each in production}
+async def members_name_only_their_configuration(members: Members) -> None:
+    production = await start_production(members)
+    await start_copy(members, *production)
+    async with callers_of(production[0]) as (client, operator):
+        await client.connect()
+        await operator.status()
+        for known in (router_of(client)._search, operator._search):
+            assert {*known.addresses()} == {*addresses_of(*production)}
 
 
-async def address_from_a_member_does_not_lead_to_another_cluster(hosts: Hosts) -> None:
+async def address_from_a_member_does_not_lead_to_another_cluster(members: Members) -> None:
     """The second host is reused for the copy, while the client's only configured member is down."""
-    first, second = await hosts.production()
-    client, operator = hosts.client(first, timeout=2), hosts.operator(first)
-    await client.query(Counter.Value())
-    await operator.status()
-    await asyncio.gather(first.stop(), second.stop())
-    (hosts.directory / "copy").mkdir(mode=0o700)
-    (hosts.directory / "second" / "key").rename(hosts.directory / "copy" / "key")
-    assert (await hosts.copy()).address == second.address
-    assert "is not a configured address" in await failure_of(client.execute(ONE), Offline)
-    assert "is not a configured address" in await failure_of(operator.status(), DialError)
+    first, second = await start_production(members)
+    async with callers_of(first, timeout=2) as (client, operator):
+        await client.query(Counter.Value())
+        await operator.status()
+        reused = second.addresses
+        await asyncio.gather(first.stop(), second.stop())
+        move_key(second, "copy")
+        assert (await start_copy(members)).addresses == reused
+        assert "is not a configured address" in await failure_of(client.execute(ONE), Offline)
+        assert "is not a configured address" in await failure_of(operator.status(), DialError)
 
 
-async def cluster_without_a_quorum_keeps_its_clients(hosts: Hosts) -> None:
+async def cluster_without_a_quorum_keeps_its_clients(members: Members) -> None:
     """The survivor has restarted, so it does not even know what is committed."""
-    first, second = await hosts.production()
-    copy = await hosts.copy(first, second)
-    client, operator = hosts.client(first, copy, timeout=3), hosts.operator(first, copy)
-    assert await client.query(Counter.Value()) == LATEST
-    await operator.status()
-    hosts.hub.separate(client.peer, copy.network.peer)
-    await asyncio.gather(first.stop(), second.stop())
-    first = await hosts.start("first", expect=2)
-    await until(lambda: first.group.term and client.member == first.network.peer)
-    hosts.hub.heal()
-    remedy = f"while the member at {first.address} answers"
-    assert remedy in await failure_of(client.execute(ONE), Offline)
-    assert remedy in await failure_of(client.query(Counter.Value()), QueryOffline)
-    assert remedy in await failure_of(operator.revoke("anyone"), Offline)
-    await hosts.start("second", first, expect=2)
-    await first.group.when().online()
-    assert (await client.execute(ONE)).result == LATEST + 1
+    first, second = await start_production(members)
+    copy = await start_copy(members, first, second)
+    async with callers_of(first, copy, timeout=3) as (client, operator):
+        assert await client.query(Counter.Value()) == LATEST
+        await operator.status()
+        members.world.hub.separate(client.peer, copy.peer)
+        await asyncio.gather(first.stop(), second.stop())
+        await boot(first)
+        await until(lambda: first.group.term and client.member == first.peer)
+        members.world.hub.heal()
+        remedy = f"while the member at {first.addresses[0]} answers"
+        assert remedy in await failure_of(client.execute(ONE), Offline)
+        assert remedy in await failure_of(client.query(Counter.Value()), QueryOffline)
+        assert remedy in await failure_of(operator.revoke("anyone"), Offline)
+        await boot(second)
+        await first.group.when().online()
+        assert (await client.execute(ONE)).result == LATEST + 1
 
 
-async def client_of_an_empty_node_is_not_served_by_the_cluster_that_it_joins(hosts: Hosts) -> None:
-    first, second = await hosts.production()
-    client, operator = hosts.client(first), hosts.operator(first)
-    await client.query(Counter.Value())
-    await operator.status()
-    await asyncio.gather(first.stop(), second.stop())
-    (hosts.directory / "empty").mkdir(mode=0o700)
-    (hosts.directory / "second" / "key").rename(hosts.directory / "empty" / "key")
-    empty = await hosts.start("empty", expect=2)
-    await until(lambda: client.member == empty.network.peer and view_of(empty.group))
-    assert "not a member of cluster" in await failure_of(operator.revoke("anyone"), Offline)
-    query = client.query(Counter.Value())
-    await hosts.copy(empty)
-    await empty.group.when().online()
-    await failure_of(query, QueryOffline)
+async def client_of_an_empty_node_is_not_served_by_the_cluster_that_it_joins(
+    members: Members,
+) -> None:
+    first, second = await start_production(members)
+    async with callers_of(first) as (client, operator):
+        await client.query(Counter.Value())
+        await operator.status()
+        await asyncio.gather(first.stop(), second.stop())
+        empty = await members.join(**dialling() | Settings(directory=move_key(second, "empty")))
+        await until(lambda: client.member == empty.peer and view_of(empty.group))
+        assert "not a member of cluster" in await failure_of(operator.revoke("anyone"), Offline)
+        query = client.query(Counter.Value())
+        await start_copy(members, empty)
+        await empty.group.when().online()
+        await failure_of(query, QueryOffline)
 
 
-async def first_address_decides_the_cluster_of_an_operator(hosts: Hosts) -> None:
+async def first_address_decides_the_cluster_of_an_operator(members: Members) -> None:
     """The copy's file lists production too, and its own member is slower."""
-    production = await hosts.production()
-    copy = await hosts.copy(*production)
-    operator = hosts.operator(copy, *production)
-    hosts.hub.separate(operator._credentials.secret.peer, copy.network.peer)
-    status = asyncio.create_task(operator.status())
-    await leave_time(0.3)
-    hosts.hub.heal()
-    assert [each.peer for each in (await status).members] == [copy.network.peer.hex()]
+    production = await start_production(members)
+    copy = await start_copy(members, *production)
+    async with copy.operator(bootstrap=addresses_of(copy, *production), timeout=1) as operator:
+        members.world.hub.separate(operator._credentials.secret.peer, copy.peer)
+        status = asyncio.create_task(operator.status())
+        await leave_time(0.3)
+        members.world.hub.heal()
+        assert [each.peer for each in (await status).members] == [copy.peer.hex()]
 
 
-async def client_does_not_return_to_a_cluster_that_it_has_left(hosts: Hosts) -> None:
+async def client_does_not_return_to_a_cluster_that_it_has_left(members: Members) -> None:
     """The old hosts boot again while the restored node is down."""
-    first, second = await hosts.production()
-    copy = await hosts.copy()
-    client, operator = hosts.client(first, copy), hosts.operator(first, copy)
-    assert await client.query(Counter.Value()) == LATEST
-    await operator.status()
-    await asyncio.gather(first.stop(), second.stop())
-    assert await client.query(Counter.Value()) == BACKED_UP
-    await operator.status()
-    await copy.stop()
-    first = await hosts.start("first", expect=2)
-    await hosts.start("second", first, expect=2)
-    await first.group.when().online()
-    assert "open a new client" in await failure_of(client.query(Counter.Value()), QueryOffline)
-    assert "open a new client" in await failure_of(operator.status(), DialError)
-    assert await hosts.client(first, copy).query(Counter.Value()) == LATEST
-    waiting = client.execute(ONE)
-    await leave_time(1)
-    await hosts.start("copy", expect=2)
-    assert (await waiting).result == BACKED_UP + 1
+    first, second = await start_production(members)
+    copy = await start_copy(members)
+    addresses = addresses_of(first, copy)
+    async with callers_of(first, copy) as (client, operator):
+        assert await client.query(Counter.Value()) == LATEST
+        await operator.status()
+        await asyncio.gather(first.stop(), second.stop())
+        assert await client.query(Counter.Value()) == BACKED_UP
+        await operator.status()
+        await copy.stop()
+        await boot(first, second)
+        await first.group.when().online()
+        assert "open a new client" in await failure_of(client.query(Counter.Value()), QueryOffline)
+        assert "open a new client" in await failure_of(operator.status(), DialError)
+        async with first.client(Counter(), bootstrap=addresses, timeout=5) as new:
+            assert await new.query(Counter.Value()) == LATEST
+        waiting = client.execute(ONE)
+        await leave_time(1)
+        await boot(copy)
+        assert (await waiting).result == BACKED_UP + 1
 
 
-Rule = Callable[[Hosts], Awaitable[None]]
+Rule = Callable[[Members], Awaitable[None]]
 RULES: dict[Rule, list[Bug]] = {
     members_name_only_their_configuration: [
         bug("every bond is named", edits(affiliation.read_affiliation, "it.remote in peers", "1"))
@@ -279,9 +255,9 @@ RULES: dict[Rule, list[Bug]] = {
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-async def test_rule_holds(rule: Rule, tmp_path: Path) -> None:
-    async with open_hosts(tmp_path) as hosts:
-        await rule(hosts)
+async def test_rule_holds(rule: Rule, members: Members) -> None:
+    async with asyncio.timeout(60):
+        await rule(members)
 
 
 @pytest.mark.slow
@@ -290,12 +266,12 @@ async def test_rule_holds(rule: Rule, tmp_path: Path) -> None:
     [pytest.param(rule, each, id=each.name) for rule, bugs in RULES.items() for each in bugs],
 )
 async def test_rule_fails_with_planted_bug(
-    rule: Rule, planted: Bug, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    rule: Rule, planted: Bug, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     planted.plant(monkeypatch)
-    async with open_hosts(tmp_path) as hosts:
+    async with asyncio.timeout(60):
         with pytest.raises(AssertionError):
-            await rule(hosts)
+            await rule(members)
 
 
 # -- following ---------------------------------------------------------------------------------------
@@ -304,22 +280,21 @@ async def test_rule_fails_with_planted_bug(
 @pytest.mark.slow
 @pytest.mark.parametrize("is_silent", [False, True], ids=["stopped", "silent"])
 async def test_client_and_operator_follow_a_restore_at_a_configured_address_with_a_warning(
-    is_silent: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    is_silent: bool, caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
-    async with open_hosts(tmp_path) as hosts:
-        production = await hosts.production()
-        copy = await hosts.copy()
-        client = hosts.client(production[0], copy, timeout=10)
-        operator = hosts.operator(production[0], copy)
-        assert await client.query(Counter.Value()) == LATEST
-        assert len((await operator.status()).members) == 2
-        if is_silent:
-            callers = [client.peer, operator._credentials.secret.peer]
-            hosts.hub.partition(callers, [each.network.peer for each in production])
-        else:
-            await asyncio.gather(*(each.stop() for each in production))
-        assert await client.query(Counter.Value()) == BACKED_UP
-        assert len((await operator.status()).members) == 1
+    async with asyncio.timeout(60):
+        production = await start_production(members)
+        copy = await start_copy(members)
+        async with callers_of(production[0], copy, timeout=10) as (client, operator):
+            assert await client.query(Counter.Value()) == LATEST
+            assert len((await operator.status()).members) == 2
+            if is_silent:
+                callers = [client.peer, operator._credentials.secret.peer]
+                members.world.hub.partition(callers, [each.peer for each in production])
+            else:
+                await asyncio.gather(*(each.stop() for each in production))
+            assert await client.query(Counter.Value()) == BACKED_UP
+            assert len((await operator.status()).members) == 1
     warnings = [it for it in caplog.records if "following the new cluster" in it.getMessage()]
     assert [each.levelno for each in warnings] == [logging.WARNING] * 2
     assert "do not restore this backup on the other hosts" in caplog.text
@@ -327,44 +302,43 @@ async def test_client_and_operator_follow_a_restore_at_a_configured_address_with
 
 @pytest.mark.slow
 async def test_client_follows_a_new_cluster_in_memory_past_a_member_that_reports_the_loss(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
-    async with open_hosts(tmp_path) as hosts:
-        first = await hosts.start("first", expect=3, storage="memory")
-        others = [await hosts.start(name, first, expect=3, storage="memory") for name in "ab"]
+    async with asyncio.timeout(60):
+        members.defaults["storage"] = "memory"
+        first = await members.join(**dialling(expect=3))
+        others = [await members.join(**dialling(first, expect=3)) for _ in range(2)]
         await first.group.when().online()
-        successor = await hosts.start("successor", storage="memory")
-        client = hosts.client(first, successor, timeout=20)
-        operator = hosts.operator(first, successor)
-        await client.execute(Counter.Increment(LATEST))
-        assert await first.group.query(Counter.Value()) == LATEST
-        assert len((await operator.status()).members) == 3
-        for each in others:
-            hosts.hub.crash(each.network.peer)
-            await each.stop()
-        await until(lambda: client.member == first.network.peer)
-        for name in "ab":
-            await hosts.start(name, first, expect=3, storage="memory")
-        state = replica_of(first.group).state
-        await until(lambda: state.last_view and state.last_view.lost)
-        assert (await client.execute(ONE)).result == 1
-        assert (await operator.status()).role == "leader"
+        successor = await members.join(**dialling(expect=1))
+        async with callers_of(first, successor, timeout=20) as (client, operator):
+            await client.execute(Counter.Increment(LATEST))
+            assert await first.group.query(Counter.Value()) == LATEST
+            assert len((await operator.status()).members) == 3
+            for each in others:
+                members.world.hub.crash(each.peer)
+                await each.stop()
+            await until(lambda: client.member == first.peer)
+            await boot(*others)
+            state = replica_of(first.group).state
+            await until(lambda: state.last_view and state.last_view.lost)
+            assert (await client.execute(ONE)).result == 1
+            assert (await operator.status()).role == "leader"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_address", [False, True])
 async def test_client_follows_a_cluster_from_mdns_only_without_addresses_and_survivors(
-    has_address: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    has_address: bool, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    async with open_hosts(tmp_path) as hosts:
-        first, second = await hosts.production()
-        copy = await hosts.copy()
-        announced = [first, second]
+    async with asyncio.timeout(60):
+        first, second = await start_production(members)
+        copy = await start_copy(members)
+        announced = addresses_of(first, second)
         use_mdns(monkeypatch, announced)
-        options = hosts._options([first] if has_address else [], timeout=3)
-        async with Client("test", machine=Counter(), mdns=True, **options) as client:
+        bootstrap = first.addresses if has_address else ()
+        async with first.client(Counter(), bootstrap=bootstrap, mdns=True, timeout=3) as client:
             assert await client.query(Counter.Value()) == LATEST
-            announced.append(copy)
+            announced += addresses_of(copy)
             await second.stop()
             await failure_of(client.query(Counter.Value()), QueryOffline)
             await first.stop()
@@ -376,30 +350,29 @@ async def test_client_follows_a_cluster_from_mdns_only_without_addresses_and_sur
 
 @pytest.mark.slow
 async def test_new_client_prefers_a_slow_configured_member_to_a_cluster_from_mdns(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    async with open_hosts(tmp_path) as hosts:
-        first, _ = await hosts.production()
-        use_mdns(monkeypatch, [await hosts.copy()])
+    async with asyncio.timeout(60):
+        first, _ = await start_production(members)
+        use_mdns(monkeypatch, addresses_of(await start_copy(members)))
         identity = SecretKey.generate()
-        hosts.hub.separate(identity.peer, first.network.peer)
-        asyncio.get_running_loop().call_later(1, hosts.hub.heal)
-        options = hosts._options([first], timeout=5)
-        async with Client("test", machine=Counter(), mdns=True, identity=identity, **options) as it:
+        members.world.hub.separate(identity.peer, first.peer)
+        asyncio.get_running_loop().call_later(1, members.world.hub.heal)
+        async with first.client(Counter(), mdns=True, identity=identity, timeout=5) as it:
             assert await it.query(Counter.Value()) == LATEST
 
 
 @pytest.mark.slow
 async def test_members_without_a_quorum_neither_forward_to_a_copy_nor_join_it(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
-    async with open_hosts(tmp_path) as hosts:
-        first, second = await hosts.production()
-        copy = await hosts.copy(first, second)
+    async with asyncio.timeout(60):
+        first, second = await start_production(members)
+        copy = await start_copy(members, first, second)
         await second.stop()
         await until(lambda: first.group.leader is None)
         await failure_of(first.group.execute(ONE, timeout=5), Offline)
-        await hosts.start("second", first, expect=2)
+        await boot(second)
         await first.group.when().online()
         assert await first.group.query(Counter.Value()) == LATEST
         assert await copy.group.query(Counter.Value()) == BACKED_UP

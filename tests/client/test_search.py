@@ -1,4 +1,7 @@
-"""A client finds a working member behind shared and stale addresses, and outlasts passing refusals."""
+"""A client finds a working member behind shared and stale addresses, and outlasts passing refusals.
+
+The synchronous tests use the simulator, because it has balancers and slow links.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +12,21 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from mosaik import Client, ConsensusConfig, Group, GroupKey, Network, Operator
+from mosaik import ConsensusConfig, GroupKey, Operator
 from mosaik.client import connection, router
 from mosaik.client.search import MemberSearch
-from mosaik.config import Config
 from mosaik.errors import DialError, WrongKey
-from mosaik.machines import Counter, NoOp, StateMachine
+from mosaik.machines import Counter, NoOp
 from mosaik.primitives.ids import PeerId
 from mosaik.services.server import acceptor
 from mosaik.services.server.wire import Member
-from mosaik.transport import MemoryHub
-from tests.client.member import ALONE, KEY
 from tests.client.processes import AnyClient, ClientProcess, Clients, with_clients
 from tests.coordination.cluster import Cluster
 from tests.simulation.world.network import BALANCERS, address_of
 from tests.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
+from tests.support.probes import router_of
 from tests.waiting import until
 
 OTHER_KEY = GroupKey.from_secret("the key of another group")
@@ -112,9 +115,9 @@ def test_stale_addresses_do_not_delay_a_bootstrap_address_that_comes_back() -> N
         listening = cluster.world.network.listening
         stale = {f"stale:{n}": listening[address_of(others[0].peer_id)] for n in range(64)}
         listening |= stale
-        assert process.client._running is not None
-        search = process.client._running[2]._search
+        search = router_of(process.client)._search
         search.learn(Mock(cluster=search.cluster.id, members=[Member(PeerId.random(), (*stale,))]))
+        assert stale.keys() & search.addresses()
         node.crash()
         task = process.start(add)
         cluster.run_for(2)
@@ -242,57 +245,48 @@ def test_key_that_was_accepted_is_wrong_once_it_has_been_refused_for_long(
             process.run(add)
 
 
-def join(
-    network: Network, key: GroupKey, machine: StateMachine[Any, Any, Any]
-) -> Group[Any, Any, Any]:
-    builder = network.groups().with_key(key).with_consensus_config(ALONE)
-    return builder.with_state_machine(machine).with_log_storage("sqlite").join()
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("first_key", [OTHER_KEY, KEY], ids=["other key", "same key"])
 async def test_node_does_not_refuse_a_new_client_of_a_group_that_it_has_run(
-    first_key: GroupKey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    first_key: GroupKey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(acceptor, "_STARTING", 0)
     monkeypatch.setattr(router, "_CONFIRM_REFUSAL", 0)
-    hub = MemoryHub()
+    members.defaults.update(SERVING | Settings(directory=tmp_path, storage="sqlite"))
+    member = await members.add(key=first_key, machine=NoOp)
 
-    async def connect(network: Network, key: GroupKey, timeout: float) -> None:
-        options: Any = {"bootstrap": network.addresses, "transport": hub.bind, "timeout": timeout}
-        async with Client("app", key=key, machine=Counter(), **options):
+    async def connect(key: GroupKey, timeout: float) -> None:
+        async with member.client(Counter(), key=key, timeout=timeout):
             pass
 
     for is_restart in (False, True):
-        options: Any = {"data_dir": tmp_path, "transport": hub.bind, "config": Config()}
-        async with Network("app", **options) as network, join(network, first_key, NoOp()):
-            if not is_restart:
-                with pytest.raises(WrongKey):
-                    await connect(network, GroupKey.generate(), 60)
-                async with join(network, KEY, Counter()) as group:
-                    await group.when().online()
-            with pytest.raises(DialError, match="not running here"):
-                await connect(network, KEY, 0.3)
-            async with asyncio.timeout(30):
-                with pytest.raises(WrongKey):
-                    await connect(network, GroupKey.generate(), 60)
+        await member.open()
+        member.join()
+        if not is_restart:
+            with pytest.raises(WrongKey):
+                await connect(GroupKey.generate(), 60)
+            counter = await members.start(host=member.network)
+            await counter.stop()
+        with pytest.raises(DialError, match="not running here"):
+            await connect(KEY, 0.3)
+        async with asyncio.timeout(30):
+            with pytest.raises(WrongKey):
+                await connect(GroupKey.generate(), 60)
+        await member.stop()
 
 
 async def test_new_client_waits_while_a_first_start_awaits_its_first_group(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(acceptor, "_STARTING", 0)
     monkeypatch.setattr(router, "_CONFIRM_REFUSAL", 0)
-    hub, groups = MemoryHub(), list[Group[Any, Any, Any]]()
-    async with Network("app", transport=hub.bind, config=Config()) as network:
-        options: Any = {"bootstrap": network.addresses, "transport": hub.bind, "timeout": 60}
-        client = Client("app", key=KEY, machine=Counter(), **options)
-        call = client.execute(Counter.Increment(1))
-        for key, config in ((OTHER_KEY, ConsensusConfig(bootstrap_expect=3)), (KEY, ALONE)):
-            builder = network.groups().with_key(key).with_consensus_config(config)
-            groups.append(builder.with_state_machine(Counter()).join())
-            if key is OTHER_KEY:
-                await until(lambda: client._dispatcher().dial_error is not None)
-                await asyncio.sleep(0.01)
-        assert (await call).result == 1
-        await client.close()
+    members.defaults.update(SERVING)
+    member = await members.add()
+    client = member.client(Counter(), timeout=60)
+    call = client.execute(Counter.Increment(1))
+    member.join(key=OTHER_KEY, consensus=ConsensusConfig(bootstrap_expect=3))
+    await until(lambda: client._dispatcher().dial_error is not None)
+    await asyncio.sleep(0.01)
+    await members.join(host=member.network)
+    assert (await call).result == 1
+    await client.close()

@@ -1,4 +1,7 @@
-"""A holder keeps its lock, and a client its connection, while their own bulk data fills a slow link."""
+"""A holder keeps its lock, and a client its connection, while their own bulk data fills a slow link.
+
+The tests use the simulator, because it limits the rate of a link.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,7 @@ from mosaik.replica.requests.request import Request
 from mosaik.services.server import connection
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.processes import with_clients
+from tests.support.probes import dispatcher_of
 
 #: Each load takes longer than a TTL of 10 s at these bytes per second.
 CLIENT_RATE, MEMBER_RATE = 50_000, 250_000
@@ -67,7 +71,7 @@ def client_keeps_lock(load: Load) -> bool:
             cluster.run(leader, KV(cluster.group(leader)).put("huge", HUGE))
         process = clients.new(leader, timeout=60)
         process.run(lambda client: client.connect())
-        first = process.client._running and process.client._running[1].connection
+        first = dispatcher_of(process.client).connection
         cluster.world.network.rates[process.client.peer] = CLIENT_RATE
         is_held = process.run(lambda client: is_held_through(load, client))
         return is_held and first is not None and not first.link.closed

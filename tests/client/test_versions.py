@@ -1,4 +1,7 @@
-"""Clients whose machine has another version or schema than the members' machine."""
+"""Clients whose machine has another version or schema than the members' machine.
+
+The tests use the simulator, because it elects the same leader in every run.
+"""
 
 from __future__ import annotations
 
