@@ -7,66 +7,61 @@ from typing import Any
 
 import pytest
 
-from mosaik import Client, ConsensusConfig, GroupKey, Network
+from mosaik import ConsensusConfig
 from mosaik.config import ClientsSection
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put, Range
 from mosaik.errors import Compacted, ConfigError, LockUnavailable, Rejected
 from mosaik.machines import KeyValue
 from mosaik.state_machine.protocol.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
-from tests.client.member import member
+from tests.client.settings import OVER_TLS, serving_with
+from tests.support.members import SERVING, Members, Settings
 from tests.support.probes import machine_host_of
 from tests.waiting import until
 
 
 @pytest.mark.asyncio
-async def test_handles_work_on_a_client() -> None:
-    key, config = GroupKey.generate(), ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
-    async with Network("test", listen="127.0.0.1:0") as network:
-        builder = network.groups().with_key(key).with_consensus_config(config)
-        group = builder.with_state_machine(KeyValue(history_events=4)).join()
-        machine = KeyValue(history_events=4)
-        async with (
-            group,
-            Client("test", bootstrap=network.addresses, key=key, machine=machine) as client,
-        ):
-            kv = KV(client)
-            revision = await kv.revision() + 1
-            assert await kv.put("a", b"1") == revision
-            assert await kv.get("a") == Item("a", b"1", revision, 0, revision, 1)
-            assert [item async for item in kv.items()] == [
-                Item("a", b"1", revision, 0, revision, 1)
-            ]
-            assert await kv.delete("a") is True
-            assert await anext(kv.watch(since=revision)) == Event(revision + 1, "a", None)
-            with pytest.raises(Rejected, match="lease 99"):
-                await kv.transaction(then=[Put("a", b"", lease=99)])
+async def test_handles_work_on_a_client(members: Members) -> None:
+    consensus = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
+    member = await members.add(**OVER_TLS)
+    group = member.join(machine=KeyValue(history_events=4), consensus=consensus)
+    async with member.client(KeyValue(history_events=4)) as client:
+        kv = KV(client)
+        revision = await kv.revision() + 1
+        assert await kv.put("a", b"1") == revision
+        assert await kv.get("a") == Item("a", b"1", revision, 0, revision, 1)
+        assert [item async for item in kv.items()] == [Item("a", b"1", revision, 0, revision, 1)]
+        assert await kv.delete("a") is True
+        assert await anext(kv.watch(since=revision)) == Event(revision + 1, "a", None)
+        with pytest.raises(Rejected, match="lease 99"):
+            await kv.transaction(then=[Put("a", b"", lease=99)])
 
-            election = Election(client, "job", ttl=60)
-            async with Lock(group, "job", ttl=60) as first:
-                with pytest.raises(LockUnavailable):
-                    await election.campaign(b"me", timeout=0)
-                campaign = asyncio.create_task(election.campaign(b"me"))
-                while not (await Lock(client, "job").state()).waiters:
-                    assert not campaign.done()
-            async with await campaign as second:
-                assert second.token > first.token
-                assert await election.leader() == Holder(b"me", second.token)
-            with pytest.raises(Compacted):
-                await anext(kv.watch(since=0))
+        election = Election(client, "job", ttl=60)
+        async with Lock(group, "job", ttl=60) as first:
+            with pytest.raises(LockUnavailable):
+                await election.campaign(b"me", timeout=0)
+            campaign = asyncio.create_task(election.campaign(b"me"))
+            while not (await Lock(client, "job").state()).waiters:
+                assert not campaign.done()
+        async with await campaign as second:
+            assert second.token > first.token
+            assert await election.leader() == Holder(b"me", second.token)
+        with pytest.raises(Compacted):
+            await anext(kv.watch(since=0))
 
 
 @pytest.mark.asyncio
 async def test_read_in_steps_asks_quorum_once_and_sees_one_revision(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue()) as client:
         kv, query, value = KV(client), client.query, bytes(300_000)
         levels: list[str] = []
 
         async def query_and_overwrite(request: Range, consistency: Any = "strong") -> Any:
             levels.append(consistency)
             page = await query(request, consistency)
-            await KV(node.group).put("c", b"later")
+            await KV(member.group).put("c", b"later")
             return page
 
         await kv.transaction(then=[Put(key, value) for key in "abc"])
@@ -76,9 +71,10 @@ async def test_read_in_steps_asks_quorum_once_and_sees_one_revision(
 
 
 @pytest.mark.asyncio
-async def test_waiters_for_locks_and_watches_do_not_share_a_limit() -> None:
+async def test_waiters_for_locks_and_watches_do_not_share_a_limit(members: Members) -> None:
     limits = ClientsSection(max_requests=2)
-    async with member(KeyValue(), limits) as node, node.client(KeyValue()) as client:
+    member = await members.start(**serving_with(limits) | Settings(machine=KeyValue))
+    async with member.client(KeyValue()) as client:
         kv, lock = KV(client), Lock(client, "job", ttl=600)
 
         async def contend() -> None:
@@ -86,9 +82,11 @@ async def test_waiters_for_locks_and_watches_do_not_share_a_limit() -> None:
 
         async with lock:
             waiters = asyncio.gather(*(contend() for _ in range(6)))
-            await until(lambda: machine_host_of(node.group).watchers.waiting == 6 or waiters.done())
+            await until(
+                lambda: machine_host_of(member.group).watchers.waiting == 6 or waiters.done()
+            )
             event = asyncio.ensure_future(anext(kv.watch(since=await kv.revision())))
-            await until(lambda: machine_host_of(node.group).watchers.waiting == 7 or event.done())
+            await until(lambda: machine_host_of(member.group).watchers.waiting == 7 or event.done())
             await kv.put("a", b"")
             assert (await event).key == "a"
         await waiters
@@ -98,9 +96,10 @@ async def test_waiters_for_locks_and_watches_do_not_share_a_limit() -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_election", [False, True])
 async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(
-    is_election: bool,
+    is_election: bool, members: Members
 ) -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue()) as client:
         lock, election = Lock(client, "job", ttl=600), Election(client, "job", ttl=600)
         holder = await lock.acquire()
         for turns in range(30):
@@ -117,8 +116,9 @@ async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(
 
 
 @pytest.mark.asyncio
-async def test_lease_used_on_another_loop_raises_and_stays_held() -> None:
-    async with member(KeyValue()) as node, Lock(node.group, "job", ttl=600) as lease:
+async def test_lease_used_on_another_loop_raises_and_stays_held(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with Lock(member.group, "job", ttl=600) as lease:
         for call in (lease.release, lease.lost):
             with pytest.raises(ConfigError, match="outside the event loop"):
                 await asyncio.to_thread(asyncio.run, call())
@@ -127,7 +127,7 @@ async def test_lease_used_on_another_loop_raises_and_stays_held() -> None:
 
 @pytest.mark.asyncio
 async def test_watchers_that_resume_at_once_are_served_over_several_turns(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     read, scanned = EventHistory.read, [0]
 
@@ -136,13 +136,13 @@ async def test_watchers_that_resume_at_once_are_served_over_several_turns(
         return read(self, request, since, scope)
 
     monkeypatch.setattr(EventHistory, "read", count)
-    async with member(KeyValue()) as node:
-        start = await KV(node.group).revision()
-        await KV(node.group).transaction(then=[Put(f"k{n}", b"") for n in range(100)])
-        polls = [node.group.read_events(EventRequest("k7", False, start)) for _ in range(300)]
-        pages = asyncio.gather(*polls)
-        while not pages.done():
-            scanned.append(0)
-            await asyncio.sleep(0)
-        assert pages.result() == [EventPage((Event(start + 1, "k7", b""),), start + 1)] * 300
-        assert max(scanned) <= 2 * MAX_SCANNED < sum(scanned)
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    start = await KV(member.group).revision()
+    await KV(member.group).transaction(then=[Put(f"k{n}", b"") for n in range(100)])
+    polls = [member.group.read_events(EventRequest("k7", False, start)) for _ in range(300)]
+    pages = asyncio.gather(*polls)
+    while not pages.done():
+        scanned.append(0)
+        await asyncio.sleep(0)
+    assert pages.result() == [EventPage((Event(start + 1, "k7", b""),), start + 1)] * 300
+    assert max(scanned) <= 2 * MAX_SCANNED < sum(scanned)

@@ -1,4 +1,7 @@
-"""`KV` on a group of three, in virtual time."""
+"""`KV` on a group of three, in virtual time.
+
+The tests use the simulator, because it makes races repeatable.
+"""
 
 from __future__ import annotations
 

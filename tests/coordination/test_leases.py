@@ -1,4 +1,7 @@
-"""The rules of leases. Each scenario passes, and fails with a bug planted in its rule."""
+"""The rules of leases. Each scenario passes, and fails with a bug planted in its rule.
+
+The tests use the simulator, because it gives each node its own clock.
+"""
 
 from __future__ import annotations
 

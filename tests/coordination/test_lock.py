@@ -1,4 +1,7 @@
-"""`Lock` and `Election` on a group of three, in virtual time."""
+"""`Lock` and `Election` on a group of three, in virtual time.
+
+The tests use the simulator, because it makes races and faults repeatable.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,9 @@ from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
 from mosaik.machines import KeyValue
 from mosaik.replica.apply.watchers import Watchers
 from mosaik.state_machine.protocol.events import EventPage, EventRequest
-from tests.coordination.cluster import AnyGroup, simulated
+from tests.coordination.cluster import simulated
 from tests.simulation.world.node import SimNode
+from tests.support.members import AnyGroup
 
 AnyClient = Client[Any, Any, Any]
 

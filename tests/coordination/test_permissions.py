@@ -23,8 +23,9 @@ from mosaik.services.server.wire import Kind
 from mosaik.state_machine.protocol.events import INTERNAL, EventRequest
 from mosaik.state_machine.protocol.state_machine import internals_of
 from tests.client.credentials import OPS, OTHER, READER, WEB
-from tests.client.member import KEY, member
 from tests.client.raw_links import ask, is_denial, raw_link
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
 from tests.support.probes import machine_host_of
 from tests.waiting import until
 
@@ -115,9 +116,12 @@ def test_request_that_reaches_beyond_the_prefixes_is_refused(outside: object) ->
         authorize(CALLER, outside)
 
 
-async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks() -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue(), key=LIMITED) as client:
-        await KV(node.group).put("b", b"secret")
+async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue(), key=LIMITED) as client:
+        await KV(member.group).put("b", b"secret")
         for call in (
             KV(client).put("b", b""),
             KV(client).get("b"),
@@ -127,25 +131,27 @@ async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks() 
         ):
             with pytest.raises(PermissionDenied, match="is limited to"):
                 await call
-        link = await raw_link(node, KeyValue(), LIMITED)
+        link = await raw_link(member, KeyValue(), LIMITED)
         assert is_denial(await ask(link, Kind.URGENT, COMMANDS.encode(kv.Delete("b"))))
         await KV(client).put("a/1", b"")
         assert [item.key async for item in KV(client).items("a/")] == ["a/1"]
         lock = Lock(client, "a/lock")
         async with lock:
             waiter = asyncio.ensure_future(lock.acquire())
-            await until(lambda: machine_host_of(node.group).watchers.waiting)
+            await until(lambda: machine_host_of(member.group).watchers.waiting)
         await (await waiter).release()
 
 
-async def test_credential_cannot_renew_end_or_use_the_lease_or_lock_of_another() -> None:
+async def test_credential_cannot_renew_end_or_use_the_lease_or_lock_of_another(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
     async with (
-        member(KeyValue()) as node,
-        node.client(KeyValue(), key=WEB) as web,
-        node.client(KeyValue(), key=OPS) as other,
+        member.client(KeyValue(), key=WEB) as web,
+        member.client(KeyValue(), key=OPS) as other,
     ):
-        link = await raw_link(node, KeyValue(), OTHER)
-        owners: list[Any] = [web, node.group]
+        link = await raw_link(member, KeyValue(), OTHER)
+        owners: list[Any] = [web, member.group]
         for nonce, owner in enumerate(owners, 1):
             name = f"lock {nonce}"
             claim = (await owner.execute(kv.Acquire(name, 1000, nonce=nonce))).result
@@ -164,8 +170,8 @@ async def test_credential_cannot_renew_end_or_use_the_lease_or_lock_of_another()
             assert is_denial(await ask(link, Kind.URGENT, COMMANDS.encode(kv.Renew(claim.lease))))
             assert await other.query(kv.GetClaim(claim.lease)) == claim
             assert (await owner.execute(kv.Renew(claim.lease))).result
-            assert (await node.group.execute(kv.Revoke(claim.lease))).result
-        assert (await node.group.inspect()).activity.counters.denied_insufficient == 14
+            assert (await member.group.execute(kv.Revoke(claim.lease))).result
+        assert (await member.group.inspect()).activity.counters.denied_insufficient == 14
 
 
 def test_snapshot_keeps_the_owner_of_a_lease() -> None:
@@ -178,23 +184,29 @@ def test_snapshot_keeps_the_owner_of_a_lease() -> None:
     assert restored.apply(kv.Revoke(7), context)
 
 
-async def test_writer_cannot_expire_a_lease_advance_its_clock_or_set_the_quota() -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue(), key=WEB) as client:
+async def test_writer_cannot_expire_a_lease_advance_its_clock_or_set_the_quota(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue(), key=WEB) as client:
         for command in (kv.Expire(1, 1, 1), kv.Checkpoint(1e9, 10**9, 1), kv.SetQuota(1)):
             with pytest.raises(PermissionDenied):
                 await client.execute(command)
 
 
-async def test_client_within_its_prefixes_closes_its_session_without_a_refusal() -> None:
-    async with member(KeyValue()) as node:
-        async with node.client(KeyValue(), key=LIMITED) as client:
-            await KV(client).put("a/1", b"")
-        assert not (await node.group.inspect()).activity.counters.denied_insufficient
+async def test_client_within_its_prefixes_closes_its_session_without_a_refusal(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue(), key=LIMITED) as client:
+        await KV(client).put("a/1", b"")
+    assert not (await member.group.inspect()).activity.counters.denied_insufficient
 
 
-async def test_reader_may_send_a_transaction_only_if_no_branch_writes() -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue(), key=READER) as client:
-        await KV(node.group).put("a", b"")
+async def test_reader_may_send_a_transaction_only_if_no_branch_writes(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue(), key=READER) as client:
+        await KV(member.group).put("a", b"")
         assert (await KV(client).transaction(then=[Range("a")])).get("a")
         hidden = kv.Transaction(then=(kv.Transaction(otherwise=(kv.Delete("a"),)),))
         with pytest.raises(PermissionDenied):
@@ -204,13 +216,13 @@ async def test_reader_may_send_a_transaction_only_if_no_branch_writes() -> None:
             Codec[Any](KeyValue().query_type).decode(forged)
 
 
-async def test_only_an_operator_revokes_any_lease_or_sets_the_history() -> None:
+async def test_only_an_operator_revokes_any_lease_or_sets_the_history(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
     async with (
-        member(KeyValue()) as node,
-        node.client(KeyValue(), key=WEB) as web,
-        node.client(KeyValue(), key=OPS) as operator,
+        member.client(KeyValue(), key=WEB) as web,
+        member.client(KeyValue(), key=OPS) as operator,
     ):
-        await node.group.execute(kv.Grant(100, id=7))
+        await member.group.execute(kv.Grant(100, id=7))
         for call in (KV(web).revoke_lease(7), KV(web).set_history(max_events=1)):
             with pytest.raises(PermissionDenied, match="operator"):
                 await call

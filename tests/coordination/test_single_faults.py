@@ -1,4 +1,7 @@
-"""A client's lock with the default TTL, on a group with the default timeouts, in virtual time."""
+"""A client's lock with the default TTL, on a group with the default timeouts, in virtual time.
+
+The tests use the simulator, because it times each fault exactly.
+"""
 
 from __future__ import annotations
 

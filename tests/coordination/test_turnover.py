@@ -8,42 +8,48 @@ import pytest
 from mosaik.coordination import KV, Delete, Lock, Put, Range
 from mosaik.machines import KeyValue
 from mosaik.replica.apply.watchers import Watchers
-from tests.client.member import member
 from tests.coordination.watching import take
+from tests.support.members import SERVING, Members, Settings
 from tests.waiting import until
 
 OTHERS = [Put("other", b"")] * 3
 
 
-async def test_watch_from_now_and_lock_outlast_turnovers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+async def test_watch_from_now_and_lock_outlast_turnovers(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue()) as client:
         read, written = Watchers.read, list[bytes]()
 
         async def read_late(self: Watchers, request: Any, push: Any = None) -> Any:
             if request.since is not None:
                 written.append(b"%d" % len(written))
-                await node.group.execute_many([*OTHERS, Put("é/1", written[-1]), *OTHERS])
+                await member.group.execute_many([*OTHERS, Put("é/1", written[-1]), *OTHERS])
             return await read(self, request, push)
 
         await KV(client).set_history(max_events=1)
         monkeypatch.setattr(Watchers, "read", read_late)
         assert [event.value for event in await take(KV(client).watch("é/"), 5)] == written
-        async with Lock(node.group, "job"):
+        async with Lock(member.group, "job"):
             waiter = asyncio.create_task(Lock(client, "job").acquire())
             await until(lambda: len(written) > 6)
         await (await waiter).release()
 
 
-async def test_long_results_outlast_turnovers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+async def test_long_results_outlast_turnovers(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.client(KeyValue()) as client:
         kv, read = KV(client), KV._read_rest
 
         async def read_late(self: KV, rest: Range) -> Any:
-            await node.group.execute_many([Put("a8", b""), *OTHERS])
+            await member.group.execute_many([Put("a8", b""), *OTHERS])
             return await read(self, rest)
 
         await kv.set_history(max_events=1)
-        await node.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
+        await member.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
         monkeypatch.setattr(KV, "_read_rest", read_late)
         before = tuple([item async for item in kv.items("a")])
         assert (await kv.read(Range.prefix("a"))).items == before
@@ -52,15 +58,17 @@ async def test_long_results_outlast_turnovers(monkeypatch: pytest.MonkeyPatch) -
             assert (await kv.transaction(then=[step])).get("a8") == last
 
 
-async def test_read_starts_again_if_its_hold_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with member(KeyValue(history_events=1)) as node:
+async def test_read_starts_again_if_its_hold_is_lost(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue(history_events=1)))
 
-        async def read_late(self: KV, rest: Range) -> Any:
-            await node.group.execute_many(OTHERS)
-            monkeypatch.undo()
-            return await self._read_rest(rest)
+    async def read_late(self: KV, rest: Range) -> Any:
+        await member.group.execute_many(OTHERS)
+        monkeypatch.undo()
+        return await self._read_rest(rest)
 
-        await node.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
-        monkeypatch.setattr("mosaik.state_machine.protocol.holds.HOLD_SECONDS", 0)
-        monkeypatch.setattr(KV, "_read_rest", read_late)
-        assert len((await KV(node.group).read(Range.prefix("a"))).items) == 9
+    await member.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
+    monkeypatch.setattr("mosaik.state_machine.protocol.holds.HOLD_SECONDS", 0)
+    monkeypatch.setattr(KV, "_read_rest", read_late)
+    assert len((await KV(member.group).read(Range.prefix("a"))).items) == 9

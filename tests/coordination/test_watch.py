@@ -1,4 +1,7 @@
-"""Watches on a group of three, in virtual time."""
+"""Watches on a group of three, in virtual time.
+
+The tests use the simulator, because it makes races and faults repeatable.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,9 @@ from mosaik.errors import (
 )
 from mosaik.machines import Counter, KeyValue, Machine, command
 from mosaik.state_machine.protocol.events import EventHistory, EventRequest
-from tests.coordination.cluster import AnyGroup, Cluster, simulated
+from tests.coordination.cluster import Cluster, simulated
 from tests.coordination.watching import take
+from tests.support.members import AnyGroup
 
 KEPT = 6
 
