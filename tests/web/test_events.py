@@ -4,7 +4,6 @@ import asyncio
 import json
 import time
 from collections import deque
-from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import PurePosixPath
 from types import SimpleNamespace
@@ -18,9 +17,10 @@ from mosaik.coordination import KV, Watch, watch
 from mosaik.errors import CodecError
 from mosaik.machines import KeyValue
 from mosaik.replica.identity.key import shared_secret
-from mosaik.testing import MemoryGroup
 from mosaik.web import server_sent_events
-from tests.client.member import KEY, member
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
+from tests.web.settings import VOLATILE
 
 
 class Browser:
@@ -44,9 +44,9 @@ class Browser:
 
 
 @pytest.fixture
-async def kv() -> AsyncIterator[KV]:
-    async with MemoryGroup(lambda: KeyValue(history_events=4)) as group:
-        yield KV(group)
+async def kv(members: Members) -> KV:
+    group = (await members.start(**VOLATILE | Settings(machine=KeyValue(history_events=4)))).group
+    return KV(group)
 
 
 async def test_browser_that_has_seen_no_event_resumes_without_a_gap(kv: KV) -> None:
@@ -148,17 +148,19 @@ async def test_signed_id_resumes_only_while_it_is_recent(
     assert browser.seen == [seen]
 
 
-async def test_stream_without_since_resumes_on_a_worker_with_any_key_of_the_group() -> None:
+async def test_stream_without_since_resumes_on_a_worker_with_any_key_of_the_group(
+    members: Members,
+) -> None:
     browser = Browser()
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
     async with (
-        member(KeyValue()) as node,
-        node.client(KeyValue()) as holder,
-        node.client(KeyValue(), key=KEY.issue("web", role="read")) as web,
-        node.client(KeyValue(), key=KEY.issue("other", role="write")) as other,
+        member.client(KeyValue()) as holder,
+        member.client(KeyValue(), key=KEY.issue("web", role="read")) as web,
+        member.client(KeyValue(), key=KEY.issue("other", role="write")) as other,
     ):
-        await browser.read(KV(node.group).watch(""))
+        await browser.read(KV(member.group).watch(""))
         for key, worker in zip("abc", (web, other, holder), strict=True):
-            await KV(node.group).put(key, b"")
+            await KV(member.group).put(key, b"")
             await browser.read(KV(worker).watch(""))
     assert browser.seen == ["a", "b", "c"]
 
@@ -181,32 +183,32 @@ class Users(Machine, name="users", events=[User]):
         self.emit("added", User(name=name, password=SecretStr("hunter2")))
 
 
-async def test_model_arrives_as_one_line_of_json_without_its_secret() -> None:
+async def test_model_arrives_as_one_line_of_json_without_its_secret(members: Members) -> None:
     browser = Browser()
-    async with MemoryGroup(Users) as group:
-        await group.execute(Users.add("ann\n\nevent: reset"))
-        await browser.read(watch(group, type=User, since=0))
+    group = (await members.start(**VOLATILE | Settings(machine=Users))).group
+    await group.execute(Users.add("ann\n\nevent: reset"))
+    await browser.read(watch(group, type=User, since=0))
     assert browser.value == {"name": "ann\n\nevent: reset", "password": "**********"}
 
 
-async def test_containers_and_text_classes_arrive_as_json() -> None:
+async def test_containers_and_text_classes_arrive_as_json(members: Members) -> None:
     class Feed(Machine, name="feed", events=[PurePosixPath]):
         @command
         def add(self) -> None:
             self.emit("added", (deque([1]), Table({"a": 2}), PurePosixPath("/b")))
 
     browser = Browser()
-    async with MemoryGroup(Feed) as group:
-        await group.execute(Feed.add())
-        await browser.read(watch(group, since=0))
+    group = (await members.start(**VOLATILE | Settings(machine=Feed))).group
+    await group.execute(Feed.add())
+    await browser.read(watch(group, since=0))
     assert browser.value == [[1], {"a": 2}, "/b"]
 
 
-async def test_event_of_another_type_gives_a_reset_and_fails_once() -> None:
+async def test_event_of_another_type_gives_a_reset_and_fails_once(members: Members) -> None:
     browser = Browser()
-    async with MemoryGroup(Users) as group:
-        await group.execute(Users.add("ann"))
-        with pytest.raises(CodecError):
-            await browser.read(watch(group, type=int, since=0))
+    group = (await members.start(**VOLATILE | Settings(machine=Users))).group
+    await group.execute(Users.add("ann"))
+    with pytest.raises(CodecError):
         await browser.read(watch(group, type=int, since=0))
+    await browser.read(watch(group, type=int, since=0))
     assert browser.seen == ["reset"]

@@ -1,4 +1,7 @@
-"""`Member`, and the response to a bug in its machine."""
+"""`Member`, and the response to a bug in its machine.
+
+The tests of the lifespan do not use `members`, because their subject is where the group comes from.
+"""
 
 import asyncio
 import shutil
@@ -6,11 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import CommandFailed, ConfigError, GroupKey, Machine, Network, PermissionDenied, command
+from mosaik import CommandFailed, ConfigError, GroupKey, Machine, PermissionDenied, command
 from mosaik.testing import MemoryGroup
 from mosaik.web import Member, error_handler
-from tests.client.member import ALONE, KEY
+from tests.client.settings import OVER_TLS
 from tests.docs.pages import ROOT
+from tests.support.fakes import KEY
+from tests.support.members import Members, Settings
+from tests.web.settings import VOLATILE
 
 
 class Buggy(Machine, name="buggy"):
@@ -60,33 +66,30 @@ async def test_lifespan_never_replaces_the_group_of_a_test(tmp_path: Path) -> No
 
 @pytest.mark.real_time
 async def test_member_with_a_credential_connects_and_has_only_its_rights(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.chdir(tmp_path)
     KEY.write_file("group.key")
     KEY.issue("web", role="read").write_file("web.key")
     monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", "group.key")
-    async with Network("app") as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        group = builder.with_state_machine(Buggy()).join()
-        Path("mosaik.toml").write_text(
-            f'network = {{ name = "app", bootstrap = ["{network.addresses[0]}"] }}\n'
-            'group.key_file = "web.key"'
-        )
-        member = Member(Buggy)
-        async with member.lifespan():
-            with pytest.raises(PermissionDenied, match="'web' has the role read"):
-                await member.group.execute(Buggy.add(1), timeout=60)
-        await group.close()
+    server = await members.join(**OVER_TLS | Settings(machine=Buggy))
+    Path("mosaik.toml").write_text(
+        f'network = {{ name = "app", bootstrap = ["{server.addresses[0]}"] }}\n'
+        'group.key_file = "web.key"'
+    )
+    member = Member(Buggy)
+    async with member.lifespan():
+        with pytest.raises(PermissionDenied, match="'web' has the role read"):
+            await member.group.execute(Buggy.add(1), timeout=60)
 
 
 async def test_bug_goes_to_the_log_and_not_into_the_response(
-    caplog: pytest.LogCaptureFixture,
+    caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
     pytest.importorskip("starlette")
-    async with MemoryGroup(Buggy) as group:
-        with pytest.raises(CommandFailed) as raised:
-            await group.execute(Buggy.add(0))
+    group = (await members.start(**VOLATILE | Settings(machine=Buggy))).group
+    with pytest.raises(CommandFailed) as raised:
+        await group.execute(Buggy.add(0))
     caplog.clear()
     response = await error_handler(None, raised.value)
     assert response.status_code == 500

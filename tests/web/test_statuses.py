@@ -9,9 +9,9 @@ import pytest
 
 from mosaik import Machine, errors, query
 from mosaik.machines import Counter
-from mosaik.testing import MemoryGroup
 from mosaik.web import HttpError, http_error
-from tests.client.member import member
+from tests.support.members import SERVING, Members, Settings
+from tests.web.settings import VOLATILE
 
 #: A new class of error fails the test until it is listed here.
 EXPECTED = {
@@ -99,10 +99,10 @@ def test_rejection_chooses_its_status(base: type[Exception]) -> None:
     assert http_error(missing("no such order")) == HttpError(404, True, "no such order")
 
 
-async def test_overlong_idempotency_key_is_a_bad_request() -> None:
-    async with MemoryGroup(Counter) as group:
-        with pytest.raises(errors.ConfigError) as raised:
-            await group.execute(Counter.Increment(1), idempotency_key="k" * 1025)
+async def test_overlong_idempotency_key_is_a_bad_request(members: Members) -> None:
+    group = (await members.start(**VOLATILE | Settings(machine=Counter))).group
+    with pytest.raises(errors.ConfigError) as raised:
+        await group.execute(Counter.Increment(1), idempotency_key="k" * 1025)
     assert http_error(raised.value).status == 400
 
 
@@ -114,9 +114,10 @@ class Ranges(Machine, name="ranges"):
 
 @pytest.mark.parametrize(("stop", "status"), [(2**70, 422), (3, 500)])
 async def test_request_is_blamed_for_its_argument_but_not_for_the_result(
-    stop: int, status: int
+    stop: int, status: int, members: Members
 ) -> None:
-    async with member(Ranges()) as node, node.client(Ranges()) as client:
+    member = await members.start(**SERVING | Settings(machine=Ranges))
+    async with member.client(Ranges()) as client:
         with pytest.raises(errors.CodecError) as raised:
             await client.query(Ranges.below(stop))
     assert http_error(raised.value).status == status
