@@ -1,20 +1,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest_asyncio
 
-from tests.etcd.support import GrpcClient, Member, connect, members
+from tests.etcd.support import GrpcClient, connect, etcd_address, with_front
+from tests.support.members import Member, Members
 
 
 @pytest_asyncio.fixture
-async def member(tmp_path: Path) -> AsyncIterator[Member]:
-    async with members(tmp_path) as (member,):
-        yield member
+async def member(members: Members) -> Member:
+    return await members.start(**with_front())
 
 
 @pytest_asyncio.fixture
 async def client(member: Member) -> AsyncIterator[GrpcClient]:
-    async with connect(member.address) as client:
+    async with connect(etcd_address(member)) as client:
         yield client

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from pathlib import Path
-from typing import Any, NamedTuple
+from contextlib import asynccontextmanager, suppress
+from typing import Any
 from urllib.parse import unquote
 
 import httpx
@@ -16,17 +15,24 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import StreamClosedError
 
-from mosaik import ConsensusConfig, Credential, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Credential
 from mosaik.config import Config
-from mosaik.etcd.front import Front
 from mosaik.etcd.messages import HEALTH_CHECK, HEALTH_WATCH, METHODS, Message
+from mosaik.etcd.server import EtcdServer
 from mosaik.machines import KeyValue
 from mosaik.primitives.access import Access
 from mosaik.transport.address import HostPort
-from mosaik.transport.memory import MemoryHub
-from tests.support.probes import replica_of, requests_of
+from tests.support.members import Member, Members, Settings
+from tests.support.probes import requests_of
 
 _METHODS = {**METHODS, "HealthCheck": HEALTH_CHECK, "HealthWatch": HEALTH_WATCH}
+_CONSENSUS = ConsensusConfig(
+    heartbeat_interval=0.05,
+    election_timeout=1.0,
+    election_timeout_jitter=0.2,
+    bootstrap_delay=0.05,
+    bootstrap_expect=1,
+)
 
 
 class Failed(Exception):
@@ -169,64 +175,29 @@ def gateway(address: str) -> httpx.AsyncClient:
     )
 
 
-class Member(NamedTuple):
-    network: Network
-    group: Group[Any, Any, Any]
-
-    @property
-    def address(self) -> str:
-        return self.network.etcd_address or ""
-
-    @property
-    def front(self) -> Front:
-        server = self.network._started().etcd
-        assert server is not None
-        return server.front
+def with_front(*, allow_admin: bool = True, **etcd: Any) -> Settings:
+    """Return the settings of a durable sole voter whose ``[etcd]`` section has these values."""
+    arguments = {f"etcd.{name}": value for name, value in etcd.items()}
+    config = Config.load(environ={}, arguments=arguments | {"clients.allow_admin": allow_admin})
+    network = {"name": "front", "etcd": "127.0.0.1:0", "config": config}
+    return Settings(network=network, memory_links=True, machine=KeyValue, consensus=_CONSENSUS)
 
 
-@asynccontextmanager
-async def members(
-    directory: Path,
-    count: int = 1,
-    hub: MemoryHub | None = None,
-    *,
-    key: GroupKey | None = None,
-    validator: Any = None,
-    allow_admin: bool = True,
-    **etcd: Any,
-) -> AsyncGenerator[list[Member]]:
-    """Run a durable group of voters, each with a front that has these settings."""
-    hub, key, started = hub or MemoryHub(), key or GroupKey.generate(), list[Member]()
-    settings = {f"etcd.{name}": value for name, value in etcd.items()}
-    settings["clients.allow_admin"] = allow_admin
-    consensus = ConsensusConfig(
-        heartbeat_interval=0.05,
-        election_timeout=1.0,
-        election_timeout_jitter=0.2,
-        bootstrap_delay=0.05,
-        bootstrap_expect=count,
-    )
-    async with AsyncExitStack() as stack:
-        for number in range(count):
-            network = Network(
-                "front",
-                node_name=f"node{number}",
-                data_dir=directory / str(number),
-                etcd="127.0.0.1:0",
-                transport=hub.bind,
-                bootstrap=started[0].network.addresses if started else (),
-                config=Config.load(environ={}, arguments=settings),
-            )
-            await stack.enter_async_context(network)
-            builder = network.groups().with_key(key).with_state_machine(KeyValue())
-            if validator is not None:
-                builder = builder.require_ticket(validator)
-            group = builder.with_log_storage("sqlite").with_consensus_config(consensus).join()
-            started.append(Member(network, await stack.enter_async_context(group)))
-        for member in started:
-            await member.group.when().online()
-            await replica_of(member.group).state.voter.until(bool)
-        yield started
+async def form_voters(members: Members, count: int, settings: Settings) -> None:
+    """Form a group of several members `with_front`, and wait until each of them votes."""
+    consensus = _CONSENSUS._replace(bootstrap_expect=count)
+    await members.form(count, **settings | Settings(consensus=consensus))
+    await asyncio.gather(*(group.when().voter() for group in members.groups))
+
+
+def etcd_address(member: Member) -> str:
+    return member.network.etcd_address or ""
+
+
+def server_of(member: Member) -> EtcdServer:
+    server = member.network._started().etcd
+    assert server is not None
+    return server
 
 
 DENIED = "^7 etcdserver: permission denied"

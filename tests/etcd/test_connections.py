@@ -7,20 +7,28 @@ import pytest
 from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
 
-from mosaik import ConsensusConfig, GroupKey, Network
+from mosaik import ConsensusConfig
 from mosaik.etcd import front, http2
 from mosaik.etcd.messages import pb
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Put
 from mosaik.transport.address import HostPort
-from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway
+from tests.etcd.support import (
+    Failed,
+    GrpcClient,
+    connect,
+    etcd_address,
+    gateway,
+    server_of,
+)
+from tests.support.members import Member, Members
 
 GOAWAY = b"\0\0\x08\x07" + bytes(13)
 
 
 async def half_close(member: Member, line: str, body: str = "") -> bytes:
     """Send a request, close the sending side, and return the response."""
-    reader, writer = await asyncio.open_connection(*HostPort.parse(member.address))
+    reader, writer = await asyncio.open_connection(*HostPort.parse(etcd_address(member)))
     head = f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}"
     writer.write(f"{head}\r\n\r\n{body}".encode())
     writer.write_eof()
@@ -41,7 +49,7 @@ async def test_open_calls_finish_after_the_goaway_of_their_client(
     member: Member, monkeypatch: pytest.MonkeyPatch, version: str
 ) -> None:
     monkeypatch.setattr(h2, "__version__", version)
-    async with connect(member.address) as client:
+    async with connect(etcd_address(member)) as client:
         watch = await client.watch(key=b"a")
         put = client.open("Put")
         client._writer.write(GOAWAY)
@@ -73,11 +81,11 @@ async def test_waiting_lock_ends_at_its_deadline(client: GrpcClient) -> None:
         await waiter.receive()
 
 
-async def test_health_follows_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_health_follows_the_group(monkeypatch: pytest.MonkeyPatch, members: Members) -> None:
     monkeypatch.setattr(front, "START_TIMEOUT", 0.01)
     health = pb.HealthCheckResponse
-    network = Network("front", etcd="127.0.0.1:0")
-    async with network, connect(network.etcd_address or "") as client:
+    member = await members.add(network={"etcd": "127.0.0.1:0"}, directory=None, storage=None)
+    async with connect(etcd_address(member)) as client:
         with pytest.raises(Failed, match=r"^5 unknown service"):
             await client.call("HealthCheck", service="other")
         assert (await client.call("HealthWatch", service="other")).status == health.SERVICE_UNKNOWN
@@ -86,8 +94,7 @@ async def test_health_follows_the_group(monkeypatch: pytest.MonkeyPatch) -> None
         await watch.send()
         watch.end()
         assert (await watch.receive()).status == health.NOT_SERVING
-        builder = network.groups().with_key(GroupKey.generate()).with_state_machine(KeyValue())
-        async with builder.with_consensus_config(ConsensusConfig(bootstrap_delay=0.01)).join():
+        async with member.join(machine=KeyValue, consensus=ConsensusConfig(bootstrap_delay=0.01)):
             assert (await watch.receive()).status == health.SERVING
             assert (await client.call("HealthCheck")).status == health.SERVING
         with pytest.raises(Failed, match=r"^14 "):
@@ -99,7 +106,7 @@ async def test_half_closed_connection_gets_its_whole_response(member: Member) ->
     await member.group.execute(Put("a", bytes(1_000_000)))
     assert (await half_close(member, "POST /v3/kv/range", '{"key": "YQ=="}')).endswith(b'="}]}')
     await half_close(member, "POST /v3/watch", '{"create_request": {"key": "YQ=="}}')
-    assert not member.front.budget.calls
+    assert not server_of(member).front.budget.calls
 
 
 async def test_gateway_gives_each_method_and_target_its_status(member: Member) -> None:
@@ -112,7 +119,7 @@ async def test_gateway_gives_each_method_and_target_its_status(member: Member) -
         "POST http://www.example.com/v3/kv/txn": 403,
     }
     assert {line: int((await half_close(member, line))[9:12]) for line in expected} == expected
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         assert (await http.options("/v3/kv/put", headers={"Origin": "null"})).status_code == 403
         for path in ("/v2/keys/a", "/v2/keys/v3/a"):
             assert (await http.get(path)).text.startswith("404 page not found")

@@ -6,7 +6,13 @@ import pytest
 
 from mosaik.etcd.decoding import Malformed, decode_json, decode_protobuf
 from mosaik.etcd.messages import pb
-from tests.etcd.support import Failed, GrpcClient, Member, gateway
+from tests.etcd.support import (
+    Failed,
+    GrpcClient,
+    etcd_address,
+    gateway,
+)
+from tests.support.members import Member
 
 
 @pytest.mark.parametrize(
@@ -62,7 +68,7 @@ async def test_mistaken_requests_change_nothing(member: Member, client: GrpcClie
     watch.end()
     with pytest.raises(Failed, match=r"^13 unexpected EOF"):
         await watch.receive()
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         reply = await http.post("/v3/kv/put", content='{"key": "YQ=="}, "lease": 1}')
         assert reply.status_code == 400
     assert (await client.call("Range", key=b"a")).header.revision == 1

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from pathlib import Path
 
 import pytest
 
 from mosaik.etcd import kv, leases, watch
 from mosaik.machines.key_value import transactions
-from tests.etcd.support import members
+from tests.etcd.support import etcd_address, with_front
 from tests.planting import Bug, bug, edits, skips
 from tests.run import ROOT
+from tests.support.members import Members
 
 BUGS = [
     bug("a read ignores its revision", edits(kv._range, "max(request.revision, 0)", "0")),
@@ -31,30 +31,30 @@ BUGS = [
 ]
 
 
-async def replay(directory: Path) -> str:
+async def replay(members: Members) -> str:
     """Return the report. The client has its own process, because gRPC's threads do not survive a fork."""
-    async with members(directory) as (member,):
-        client = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "tests.etcd.differential", "--show=1"),
-            f"--replay={member.address}",
-            cwd=ROOT,
-            stdout=asyncio.subprocess.PIPE,
-        )
-        return (await client.communicate())[0].decode()
+    member = await members.start(**with_front())
+    client = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "tests.etcd.differential", "--show=1"),
+        f"--replay={etcd_address(member)}",
+        cwd=ROOT,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    return (await client.communicate())[0].decode()
 
 
 @pytest.mark.slow
-async def test_member_gives_the_recorded_replies_of_etcd(tmp_path: Path) -> None:
-    report = await replay(tmp_path)
+async def test_member_gives_the_recorded_replies_of_etcd(members: Members) -> None:
+    report = await replay(members)
     assert report == "0 differences\n", report
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("planted", BUGS, ids=lambda each: each.name)
 async def test_recorded_replies_reveal_planted_bug(
-    planted: Bug, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    planted: Bug, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     planted.plant(monkeypatch)
-    report = await replay(tmp_path)
+    report = await replay(members)
     assert report.endswith("\n1 differences\n"), report
     assert "internal error" not in report

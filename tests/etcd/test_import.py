@@ -10,20 +10,23 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from mosaik import GroupKey
 from mosaik.coordination import KV
 from mosaik.errors import Rejected
 from mosaik.etcd import importer
 from mosaik.etcd.source import Login, Source
 from mosaik.machines.key_value import Grant, Item, Put, Range, key_from_bytes
 from mosaik.machines.key_value.requests import BeginImport
-from tests.etcd.support import Failed, GrpcClient, Member, members
+from tests.etcd.support import Failed, GrpcClient, etcd_address, with_front
+from tests.support.members import Member, Members, Settings
 
 pytestmark = pytest.mark.real_time
 
 
 @pytest.fixture
 async def old(tmp_path: Path) -> AsyncIterator[Member]:
-    async with members(tmp_path / "old") as (old,):
+    async with Members(tmp_path / "old") as cluster:
+        old = await cluster.start(**with_front() | Settings(key=GroupKey.generate()))
         await old.group.execute(Grant(600, id=7))
         keys = [key_from_bytes(bytes([byte])) for byte in (*range(256), 1)]
         await asyncio.gather(*(old.group.execute(Put(key, bytes(2000), lease=7)) for key in keys))
@@ -31,7 +34,7 @@ async def old(tmp_path: Path) -> AsyncIterator[Member]:
 
 
 async def move(old: Member, new: Member) -> importer.ImportReport:
-    async with Source(old.address, Login()) as source:
+    async with Source(etcd_address(old), Login()) as source:
         return await importer.import_etcd(source, new.group)
 
 
@@ -57,7 +60,7 @@ async def test_import_stays_unfinished_if_the_source_changes_at_the_end(
             await old.group.execute(change)
             return await super().leases(ids)
 
-    async with Changing(old.address, Login()) as source:
+    async with Changing(etcd_address(old), Login()) as source:
         with pytest.raises(Rejected, match="source has changed"):
             await importer.import_etcd(source, member.group)
     with pytest.raises(Failed, match=r"14 .*unfinished"):

@@ -15,25 +15,33 @@ from mosaik.etcd.status import Code, status_of
 from mosaik.etcd.store import member_id
 from mosaik.machines.key_value import SetQuota
 from tests.etcd.certificates import Authority
-from tests.etcd.support import DENIED, Failed, GrpcClient, Member, connect, gateway, members
-from tests.support.probes import peer_of, replica_of
+from tests.etcd.support import (
+    DENIED,
+    Failed,
+    GrpcClient,
+    connect,
+    etcd_address,
+    form_voters,
+    gateway,
+    with_front,
+)
+from tests.support.members import Member, Members, Settings
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
 async def test_maintenance_under_tls_needs_an_operator(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
     caplog.set_level(logging.INFO, "mosaik")
     authority = Authority(tmp_path)
     key = GroupKey.generate()
-    async with (
-        members(tmp_path, key=key, **authority.server_only()) as (member,),
-        connect(member.address, authority.context(None)) as client,
-    ):
+    member = await members.start(**with_front(**authority.server_only()) | Settings(key=key))
+    async with connect(etcd_address(member), authority.context(None)) as client:
         calls: dict[str, dict[str, Any]] = {
             **{name: {} for name in ("UserList", "RoleList", "Defragment", "Hash", "HashKV")},
             "Alarm": {"action": "DEACTIVATE", "alarm": "NOSPACE"},
-            "MoveLeader": {"targetID": member_id(peer_of(member.group))},
+            "MoveLeader": {"targetID": member_id(member.peer)},
         }
         for method, fields in calls.items():
             await client.log_in(key.issue("app", role="write"))
@@ -52,32 +60,34 @@ async def test_maintenance_under_tls_needs_an_operator(
 
 
 @pytest.mark.slow
-async def test_move_leader_needs_allow_admin_even_on_loopback(tmp_path: Path) -> None:
-    async with members(tmp_path, allow_admin=False) as (member,), connect(member.address) as client:
+async def test_move_leader_needs_allow_admin_even_on_loopback(members: Members) -> None:
+    member = await members.start(**with_front(allow_admin=False))
+    async with connect(etcd_address(member)) as client:
         with pytest.raises(Failed, match=r"^7 .*allow_admin"):
             await client.call("MoveLeader", targetID=(await client.call("Status")).leader)
 
 
 @pytest.mark.slow
-async def test_move_leader_is_served_by_the_leader_for_a_voter(tmp_path: Path) -> None:
-    async with members(tmp_path, 2) as group:
-        state = replica_of(group[0].group).state
-        old, new = sorted(group, key=lambda it: peer_of(it.group) != state.leader.value)
-        peer = peer_of(new.group)
-        async with connect(old.address) as leader, connect(new.address) as follower:
-            with pytest.raises(Failed, match=r"^9 etcdserver: not leader"):
-                await follower.call("MoveLeader", targetID=member_id(peer))
-            with pytest.raises(Failed, match=r"^9 etcdserver: bad leader transferee"):
-                await leader.call("MoveLeader", targetID=1)
-            await leader.call("MoveLeader", targetID=member_id(peer))
-            await until(lambda: state.leader.value == peer)
+async def test_move_leader_is_served_by_the_leader_for_a_voter(members: Members) -> None:
+    await form_voters(members, 2, with_front())
+    state = replica_of(members[0].group).state
+    old, new = sorted(members, key=lambda it: it.peer != state.leader.value)
+    peer = new.peer
+    async with connect(etcd_address(old)) as leader, connect(etcd_address(new)) as follower:
+        with pytest.raises(Failed, match=r"^9 etcdserver: not leader"):
+            await follower.call("MoveLeader", targetID=member_id(peer))
+        with pytest.raises(Failed, match=r"^9 etcdserver: bad leader transferee"):
+            await leader.call("MoveLeader", targetID=1)
+        await leader.call("MoveLeader", targetID=member_id(peer))
+        await until(lambda: state.leader.value == peer)
 
 
 @pytest.mark.slow
-async def test_hash_depends_only_on_the_items_at_its_revision(tmp_path: Path) -> None:
+async def test_hash_depends_only_on_the_items_at_its_revision(members: Members) -> None:
     hashes = list[int]()
-    for number, value in enumerate([b"1", b"1", b"2"]):
-        async with members(tmp_path / str(number)) as (member,), connect(member.address) as client:
+    for value in (b"1", b"1", b"2"):
+        member = await members.start(**with_front() | Settings(key=GroupKey.generate()))
+        async with connect(etcd_address(member)) as client:
             await client.call("Put", key=b"\xff", value=value)
             first = await client.call("HashKV")
             hashes.append(first.hash)
@@ -91,6 +101,7 @@ async def test_hash_depends_only_on_the_items_at_its_revision(tmp_path: Path) ->
             for revision, text in ((2, "compacted"), (4, "future")):
                 with pytest.raises(Failed, match=text):
                     await client.call("HashKV", revision=revision)
+        await member.stop()
     assert hashes[0] == hashes[1] != hashes[2]
 
 
@@ -111,7 +122,7 @@ async def test_unsupported_call_names_its_command(member: Member, client: GrpcCl
     ):
         with pytest.raises(Failed, match=f"^12 .*`{command}`"):
             await client.open(f"/etcdserverpb.{method}").receive()
-        async with gateway(member.address) as http:
+        async with gateway(etcd_address(member)) as http:
             assert command in (await http.post(f"/v3/{route}")).text
 
 

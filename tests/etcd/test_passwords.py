@@ -25,8 +25,19 @@ from mosaik.etcd.passwords import Passwords
 from mosaik.machines.key_value import Get
 from mosaik.services.server import admission
 from tests.etcd.certificates import Authority
-from tests.etcd.support import DENIED, Failed, GrpcClient, Member, connect, members, revoke
+from tests.etcd.support import (
+    DENIED,
+    Failed,
+    GrpcClient,
+    connect,
+    etcd_address,
+    form_voters,
+    revoke,
+    server_of,
+    with_front,
+)
 from tests.replica.bonds.dated_tickets import DatedValidator
+from tests.support.members import Member, Members, Settings
 from tests.support.probes import replica_of, requests_of
 from tests.waiting import until
 
@@ -49,14 +60,13 @@ def tls(authority: Authority) -> ssl.SSLContext:
 
 
 @pytest_asyncio.fixture
-async def member(tmp_path: Path, authority: Authority) -> AsyncIterator[Member]:
-    async with members(tmp_path, key=KEY, **authority.server_only()) as (member,):
-        yield member
+async def member(authority: Authority, members: Members) -> Member:
+    return await members.start(**with_front(**authority.server_only()) | Settings(key=KEY))
 
 
 @pytest_asyncio.fixture
 async def client(member: Member, tls: ssl.SSLContext) -> AsyncIterator[GrpcClient]:
-    async with connect(member.address, tls) as client:
+    async with connect(etcd_address(member), tls) as client:
         yield client
 
 
@@ -103,7 +113,7 @@ async def test_credential_that_is_limited_to_names_can_make_no_call(
 async def test_gateway_takes_the_token_as_authorization(
     member: Member, tls: ssl.SSLContext
 ) -> None:
-    url = f"https://{member.address}"
+    url = f"https://{etcd_address(member)}"
     async with httpx.AsyncClient(base_url=url, verify=tls, trust_env=False) as http:
         assert (await http.get("/health")).is_success
         login = {"name": "reader", "password": READER.reveal() + "\n"}
@@ -152,15 +162,20 @@ async def test_forged_token_is_invalid(client: GrpcClient) -> None:
 
 @pytest.mark.slow
 async def test_token_works_on_every_member_and_after_a_restart(
-    tmp_path: Path, authority: Authority, tls: ssl.SSLContext
+    authority: Authority, tls: ssl.SSLContext, members: Members
 ) -> None:
     token = ""
-    for _ in range(2):
-        async with members(tmp_path, 2, key=KEY, **authority.server_only()) as group:
-            for member in group:
-                async with connect(member.address, tls) as client:
-                    token = client.metadata["token"] = token or await client.log_in(APP)
-                    await client.call("Put", key=b"app/a")
+    settings = with_front(**authority.server_only()) | Settings(key=KEY)
+    for is_restart in (False, True):
+        if is_restart:
+            await members.stop()
+            for member in members:
+                await member.open()
+        await form_voters(members, 2, settings)
+        for member in members:
+            async with connect(etcd_address(member), tls) as client:
+                token = client.metadata["token"] = token or await client.log_in(APP)
+                await client.call("Put", key=b"app/a")
 
 
 @pytest.mark.slow_variants
@@ -231,15 +246,14 @@ async def test_expiry_during_a_write_does_not_invite_a_repeat(
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tickets", [True, False])
 async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
-    tmp_path: Path, authority: Authority, tls: ssl.SSLContext, has_tickets: bool
+    authority: Authority, tls: ssl.SSLContext, has_tickets: bool, members: Members
 ) -> None:
     key = KEY if has_tickets else GroupKey.from_validator(DatedValidator())
     credential = GroupKey(key._secret).issue("app", role="write")
-    validator = DatedValidator() if has_tickets else None
-    async with (
-        members(tmp_path, key=key, validator=validator, **authority.server_only()) as (member,),
-        connect(member.address, tls) as client,
-    ):
+    if has_tickets:
+        members.defaults["steps"] = lambda it: it.require_ticket(DatedValidator())
+    member = await members.start(**with_front(**authority.server_only()) | Settings(key=key))
+    async with connect(etcd_address(member), tls) as client:
         with pytest.raises(Failed, match=r"^9 .* accepts no passwords"):
             await client.log_in(credential)
         client.metadata["token"] = Passwords(replica_of(member.group))._token(credential).decode()
@@ -249,12 +263,10 @@ async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
 
 @pytest.mark.slow
 async def test_token_replaces_the_rights_of_a_certificate_but_not_its_revocation(
-    tmp_path: Path, authority: Authority
+    authority: Authority, members: Members
 ) -> None:
-    async with (
-        members(tmp_path, key=KEY, **authority.settings()) as (member,),
-        connect(member.address, authority.context("writer")) as client,
-    ):
+    member = await members.start(**with_front(**authority.settings()) | Settings(key=KEY))
+    async with connect(etcd_address(member), authority.context("writer")) as client:
         with pytest.raises(Failed, match=r"^9 etcdserver: authentication is not enabled"):
             await client.call("Authenticate", name="root", password="of an etcd")
         await client.log_in(READER)
@@ -271,10 +283,10 @@ async def test_stranger_gives_way_to_a_new_connection(
 ) -> None:
     monkeypatch.setattr(server, "MAX_CONNECTIONS", 2)
     await client.log_in(APP)
-    async with connect(member.address, tls) as stranger:
+    async with connect(etcd_address(member), tls) as stranger:
         waiting = stranger.open("Authenticate")
-        await until(lambda: member.front.budget.calls)
-        async with connect(member.address, tls) as newcomer:
+        await until(lambda: server_of(member).front.budget.calls)
+        async with connect(etcd_address(member), tls) as newcomer:
             await newcomer.log_in(READER)
         with pytest.raises(Failed, match=r"stopped|closed"):
             await waiting.receive()
@@ -288,14 +300,14 @@ async def test_calls_of_strangers_are_few_small_and_ended_first(
     monkeypatch.setattr(front, "MAX_STRANGER_CALLS", 2)
     await client.log_in(READER)
     await client.watch(key=b"a")
-    async with connect(member.address, tls) as stranger:
+    async with connect(etcd_address(member), tls) as stranger:
         first, second, third = (stranger.open("Authenticate") for _ in range(3))
         with pytest.raises(Failed, match="too many calls"):
             await first.receive()
         await second.send(password="x" * 10_000)
         with pytest.raises(Failed, match="too large"):
             await second.receive()
-        monkeypatch.setattr(call, "MAX_HELD_BYTES", member.front.budget.held)
+        monkeypatch.setattr(call, "MAX_HELD_BYTES", server_of(member).front.budget.held)
         await third.send_bytes(b"\0")
         with pytest.raises(Failed, match=r"^8 "):
             await third.receive()
@@ -311,7 +323,7 @@ async def test_only_strangers_wait_for_their_budget(
     assert port.front.strangers._repaid_at > float("-inf")
     await client.call("Status")
     port.front.strangers.charge(1000)
-    async with connect(member.address, tls) as stranger:
+    async with connect(etcd_address(member), tls) as stranger:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(stranger.log_in(APP), 0.3)
         await client.call("Put", key=b"app/a")
@@ -338,9 +350,9 @@ async def test_strangers_leave_most_open_files_to_the_node(
 
     monkeypatch.setattr(resource, "getrlimit", four_files)
     await client.log_in(APP)
-    async with connect(member.address, tls) as stranger:
+    async with connect(etcd_address(member), tls) as stranger:
         await stranger.call("HealthCheck")
-        async with connect(member.address, tls) as newcomer:
+        async with connect(etcd_address(member), tls) as newcomer:
             await newcomer.log_in(READER)
         assert stranger._writer.is_closing()
     await client.call("Status")
@@ -360,7 +372,10 @@ async def test_only_a_stranger_is_dropped_for_the_cost_of_its_tls_records(
     port = member.network._started().etcd
     assert port is not None
     await client.log_in(APP)
-    async with connect(member.address, tls) as stranger, connect(member.address, tls) as modest:
+    async with (
+        connect(etcd_address(member), tls) as stranger,
+        connect(etcd_address(member), tls) as modest,
+    ):
         monkeypatch.setattr(port._records, "delay", lambda: 1.0)
         await stranger.call("HealthCheck")
         await ping_byte_by_byte(client)
@@ -387,4 +402,4 @@ async def test_turn_that_ends_a_strangers_connection_is_charged(
 ) -> None:
     client._writer.write(b"PRI but not the rest of the preface")
     await until(client._writer.is_closing)
-    assert member.front.strangers._repaid_at > float("-inf")
+    assert server_of(member).front.strangers._repaid_at > float("-inf")

@@ -12,7 +12,8 @@ import time_machine
 from mosaik import GroupKey
 from mosaik.etcd import server
 from tests.etcd.certificates import Authority
-from tests.etcd.support import Failed, Member, connect, members
+from tests.etcd.support import Failed, connect, etcd_address, with_front
+from tests.support.members import Member, Members, Settings
 from tests.support.probes import replica_of, report_of
 from tests.waiting import until
 
@@ -25,35 +26,36 @@ def codes(member: Member) -> list[str]:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["garbage", "missing", "expired"])
 async def test_port_serves_renewed_certificate_and_keeps_it_over_bad_files(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, members: Members
 ) -> None:
     monkeypatch.setattr(server, "RELOAD_INTERVAL", 0.02)
     authority = Authority(tmp_path)
     settings = authority.settings()
     file = Path(authority.issue("server", days=-0.5))
-    async with members(tmp_path, **settings) as (member,):
-        await until(lambda: codes(member) == ["certificate_expired"])
-        authority.issue("server", days=0.1)
-        await until(lambda: codes(member) == ["certificate_expiring"])
-        if fault == "expired":
-            authority.issue("server", days=-0.5)
-        elif fault == "missing":
-            await asyncio.to_thread(file.unlink)
-        else:
-            await asyncio.to_thread(file.write_text, "no certificate")
-        await until(lambda: "certificate_not_loaded" in codes(member))
-        async with connect(member.address, authority.context("writer")) as client:
-            await client.call("Put", key=b"a")
-            authority.issue("server")
-            await until(lambda: not codes(member))
-            await client.call("Put", key=b"b")
+    member = await members.start(**with_front(**settings))
+    await until(lambda: codes(member) == ["certificate_expired"])
+    authority.issue("server", days=0.1)
+    await until(lambda: codes(member) == ["certificate_expiring"])
+    if fault == "expired":
+        authority.issue("server", days=-0.5)
+    elif fault == "missing":
+        await asyncio.to_thread(file.unlink)
+    else:
+        await asyncio.to_thread(file.write_text, "no certificate")
+    await until(lambda: "certificate_not_loaded" in codes(member))
+    async with connect(etcd_address(member), authority.context("writer")) as client:
+        await client.call("Put", key=b"a")
+        authority.issue("server")
+        await until(lambda: not codes(member))
+        await client.call("Put", key=b"b")
 
 
 async def test_credential_is_reported_before_and_after_its_end_until_renewed(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
     key = GroupKey.generate()
-    async with members(tmp_path, key=key) as (member,), connect(member.address) as client:
+    member = await members.start(**with_front() | Settings(key=key))
+    async with connect(etcd_address(member)) as client:
         await client.log_in(key.issue("app", role="write", expires_in=1000))
         await client.call("Put", key=b"a")
         assert codes(member) == []

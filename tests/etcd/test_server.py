@@ -12,13 +12,21 @@ import hpack
 import pytest
 from h2.settings import SettingCodes
 
-from mosaik import ConfigError, GroupKey, Network
+from mosaik import ConfigError, ConsensusConfig, GroupKey, Network
 from mosaik.config import Config
 from mosaik.etcd import call, front, grpc, http2, server
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.transport.address import HostPort
-from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway
+from tests.etcd.support import (
+    Failed,
+    GrpcClient,
+    connect,
+    etcd_address,
+    gateway,
+    server_of,
+)
+from tests.support.members import Member, Members, Settings
 from tests.waiting import until
 
 PUT = {"key": "YQ==", "value": "Yg=="}
@@ -39,7 +47,7 @@ async def exchange(address: str, request: bytes) -> bytes:
 async def test_one_port_serves_grpc_json_and_the_native_keys(
     member: Member, client: GrpcClient
 ) -> None:
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         assert (await http.post("/v3/kv/put", json=PUT)).json()["header"]["revision"] == "2"
         assert (await http.get("/version")).json()["etcdcluster"] == "3.4.0"
         assert (await http.get("/health")).json() == {"health": "true"}
@@ -53,7 +61,7 @@ async def test_one_port_serves_grpc_json_and_the_native_keys(
 async def test_gateway_refuses_a_request_from_a_web_page(
     member: Member, headers: dict[str, str]
 ) -> None:
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         assert (await http.post("/v3/kv/put", json=PUT, headers=headers)).status_code == 403
         assert "kvs" not in (await http.post("/v3/kv/range", json=PUT)).json()
 
@@ -68,7 +76,7 @@ async def test_unknown_method_is_unimplemented_with_a_sentence(
 ) -> None:
     with pytest.raises(Failed, match=r"^12 mosaik does not serve /etcdserverpb\.Cluster/MemberAdd"):
         await client.open("/etcdserverpb.Cluster/MemberAdd").receive()
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         assert (await http.post("/v3/cluster/member/add")).status_code == 501
         assert (await http.get("/v3/kv/put")).status_code == 405
         assert (await http.head("/version")).status_code == 405
@@ -110,7 +118,7 @@ async def test_bad_json_fails_only_its_request(member: Member) -> None:
         "[" + "0," * 9000 + "0]",
         " " * (4 << 20),
     ]
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         for body in bodies:
             reply = await http.post("/v3/kv/put", content=body)
             assert (reply.status_code, reply.json()["code"]) == (400, 3), body[:20]
@@ -121,9 +129,9 @@ async def test_gateway_answers_pipelined_requests_in_order(member: Member) -> No
     body = json.dumps(PUT).encode()
     put = b"POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n" % len(body)
     last = put + b"Connection: close\r\n\r\n" + body
-    replies = await exchange(member.address, put + b"\r\n" + body + last)
+    replies = await exchange(etcd_address(member), put + b"\r\n" + body + last)
     assert 0 < replies.index(b'"revision":"2"') < replies.index(b'"revision":"3"')
-    assert (await exchange(member.address, b"not HTTP\r\n\r\n")).startswith(b"HTTP/1.1 400")
+    assert (await exchange(etcd_address(member), b"not HTTP\r\n\r\n")).startswith(b"HTTP/1.1 400")
 
 
 async def test_stream_beyond_the_limit_is_refused(
@@ -142,7 +150,7 @@ async def test_connection_beyond_the_limit_is_closed(
 ) -> None:
     monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
     await client.call("Status")
-    assert await exchange(member.address, b"GET /version HTTP/1.0\r\n\r\n") == b""
+    assert await exchange(etcd_address(member), b"GET /version HTTP/1.0\r\n\r\n") == b""
     await client.call("Status")
 
 
@@ -152,8 +160,8 @@ async def test_silent_connection_makes_room_for_a_client(
 ) -> None:
     monkeypatch.setattr(server, "MAX_OPENING", 1)
     monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
-    reader, writer = await asyncio.open_connection(*HostPort.parse(member.address))
-    async with connect(member.address) as client:
+    reader, writer = await asyncio.open_connection(*HostPort.parse(etcd_address(member)))
+    async with connect(etcd_address(member)) as client:
         await client.call("Status")
     assert await asyncio.wait_for(reader.read(), 20) == b""
     writer.close()
@@ -166,10 +174,12 @@ async def test_clients_that_all_connect_before_their_first_request_are_answered(
 ) -> None:
     async with AsyncExitStack() as stack:
         if protocol == "grpc":
-            clients = [await stack.enter_async_context(connect(member.address)) for _ in range(300)]
+            clients = [
+                await stack.enter_async_context(connect(etcd_address(member))) for _ in range(300)
+            ]
             await asyncio.gather(*(client.call("Status") for client in clients))
             return
-        address = HostPort.parse(member.address)
+        address = HostPort.parse(etcd_address(member))
         streams = [await asyncio.open_connection(*address) for _ in range(300)]
         for _, writer in streams:
             stack.callback(writer.close)
@@ -189,14 +199,14 @@ async def test_budget_ends_the_call_that_holds_the_most(
     assert len((await client.call("Range", key=b"small")).kvs[0].value) == 300_000
     with pytest.raises(Failed, match=r"^8 .*in pages"):
         await unread.receive()
-    await until(lambda: member.front.budget.held == 0)
+    await until(lambda: server_of(member).front.budget.held == 0)
 
 
 async def test_small_replies_use_the_window_of_the_connection_and_leave_no_stream(
     member: Member, client: GrpcClient
 ) -> None:
     await client.watch(key=b"other")
-    (watch,) = member.front.budget.calls
+    (watch,) = server_of(member).front.budget.calls
     assert isinstance(watch, grpc._GrpcCall)
     served = watch._connection.h2
     await client.call("Put", key=b"k", value=bytes(1000))
@@ -223,24 +233,25 @@ async def test_small_reply_waits_for_the_window_of_its_stream(client: GrpcClient
 
 
 async def test_closed_connections_release_their_calls(member: Member) -> None:
-    async with connect(member.address) as client, gateway(member.address) as http:
+    async with connect(etcd_address(member)) as client, gateway(etcd_address(member)) as http:
         await client.watch(key=b"a")
         async with http.stream("POST", "/v3/watch", json={"create_request": PUT}):
-            assert len(member.front.budget.calls) == 2
-    await until(lambda: member.front.budget.held == 0)
-    assert member.front._served is not None
-    hub = member.front._served[1]
+            assert len(server_of(member).front.budget.calls) == 2
+    await until(lambda: server_of(member).front.budget.held == 0)
+    served = server_of(member).front._served
+    assert served is not None
+    hub = served[1]
     await until(lambda: not hub.watches and not hub.idle)
 
 
 async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Member) -> None:
     upgrade, body = {"Connection": "Upgrade", "Upgrade": "h2c"}, {"create_request": PUT}
     async with (
-        gateway(member.address) as http,
+        gateway(etcd_address(member)) as http,
         http.stream("POST", "/v3/watch", json=body, headers=upgrade) as reply,
     ):
         assert reply.is_success
-    await until(lambda: member.front.budget.held == 0)
+    await until(lambda: server_of(member).front.budget.held == 0)
 
 
 def test_cached_headers_follow_the_dynamic_table() -> None:
@@ -262,18 +273,23 @@ async def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         await Network("front", etcd="127.0.0.1:0").start()
 
 
-async def test_front_does_not_guess_among_several_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_front_does_not_guess_among_several_groups(
+    monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
     monkeypatch.setattr(front, "START_TIMEOUT", 0.01)
-    async with Network("front", etcd="127.0.0.1:0") as network:
-        stages = [network.groups().with_key(GroupKey.generate()) for _ in range(2)]
-        one, other = (each.with_state_machine(KeyValue()).join() for each in stages)
-        async with one, other, connect(network.etcd_address or "") as client:
-            await until(lambda: "several" in Member(network, one).front._reason)
-            with pytest.raises(Failed, match=r"^14 .*name one with \[etcd\] group"):
-                await client.call("Status")
+    members.defaults.update(
+        Settings(machine=KeyValue, directory=None, storage=None, consensus=ConsensusConfig())
+    )
+    member = await members.join(network={"etcd": "127.0.0.1:0"})
+    await members.join(host=member.network, key=GroupKey.generate())
+    async with connect(etcd_address(member)) as client:
+        await until(lambda: "several" in server_of(member).front._reason)
+        with pytest.raises(Failed, match=r"^14 .*name one with \[etcd\] group"):
+            await client.call("Status")
 
 
 async def test_front_serves_the_named_group_and_ends_its_calls_with_it(tmp_path: Path) -> None:
+    """It has its own node, because the groups get their names from `Network.join`."""
     settings: dict[str, object] = {"etcd.group": "b", "consensus.bootstrap_delay": 0.01}
     for name in "ab":
         GroupKey.generate().write_file(tmp_path / name)

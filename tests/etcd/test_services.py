@@ -13,31 +13,41 @@ import pytest
 
 from mosaik.etcd.store import member_id
 from mosaik.machines.key_value import Get, GetUsage, Page, Put, Range, Transaction
-from mosaik.transport.memory import MemoryHub
 from tests.etcd.certificates import Authority
-from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, members
+from tests.etcd.support import (
+    Failed,
+    GrpcClient,
+    connect,
+    etcd_address,
+    form_voters,
+    gateway,
+    with_front,
+)
+from tests.support.members import Member, Members
 from tests.support.probes import requests_of
 from tests.waiting import until
 
 
 @pytest.mark.slow
-async def test_members_list_each_others_urls(tmp_path: Path) -> None:
-    async with members(tmp_path, 3) as nodes, connect(nodes[2].address) as client:
+async def test_members_list_each_others_urls(members: Members) -> None:
+    await form_voters(members, 3, with_front())
+    async with connect(etcd_address(members[2])) as client:
         reply = await client.call("MemberList", linearizable=True)
         assert {(each.ID, *each.clientURLs) for each in reply.members} == {
-            (member_id(node.network.peer), f"http://{node.address}") for node in nodes
+            (member_id(node.peer), f"http://{etcd_address(node)}") for node in members
         }
 
 
 @pytest.mark.slow
-async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path) -> None:
-    hub = MemoryHub()
-    async with members(tmp_path, 3, hub) as nodes, connect(nodes[0].address) as client:
+async def test_isolated_member_serves_only_what_needs_no_leader(members: Members) -> None:
+    hub = members.world.hub
+    await form_voters(members, 3, with_front())
+    async with connect(etcd_address(members[0])) as client:
         await client.call("Put", key=b"a", value=b"old")
         patient, needy = await client.watch(key=b"a"), client.open("Watch", hasleader="true")
         await needy.send(create_request={"key": b"b"})
-        hub.isolate(nodes[0].network.peer)
-        await nodes[1].group.execute(Put("a", b"new"), timeout=30)
+        hub.isolate(members[0].peer)
+        await members[1].group.execute(Put("a", b"new"), timeout=30)
         linearizable = client.open("Range")
         await linearizable.send(key=b"a")
         assert (await client.call("Range", key=b"a", serializable=True)).kvs[0].value == b"old"
@@ -58,29 +68,29 @@ async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path) 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_write_in_flight_at_a_failover_is_applied_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_tls: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_tls: bool, members: Members
 ) -> None:
-    hub, authority = MemoryHub(), Authority(tmp_path)
+    hub, authority = members.world.hub, Authority(tmp_path)
     settings, tls = (authority.settings(), authority.context("writer")) if has_tls else ({}, None)
-    async with members(tmp_path, 3, hub, **settings) as nodes:
-        await until(lambda: any(node.group.is_leader for node in nodes))
-        follower, other, leader = sorted(nodes, key=lambda node: node.group.is_leader)
+    await form_voters(members, 3, with_front(**settings))
+    await until(lambda: any(node.group.is_leader for node in members))
+    follower, other, leader = sorted(members, key=lambda node: node.group.is_leader)
 
-        def fail_instead_of_replying(*_: object) -> None:
-            monkeypatch.undo()
-            hub.isolate(leader.network.peer)
+    def fail_instead_of_replying(*_: object) -> None:
+        monkeypatch.undo()
+        hub.isolate(leader.peer)
 
-        async with connect(follower.address, tls) as client:
-            await client.call("Put", key=b"a")
-            # The leader has appended the commands, but the follower never learns where.
-            requests = requests_of(follower.group)
-            monkeypatch.setattr(requests, "_on_accepted", fail_instead_of_replying)
-            replies = await asyncio.gather(*(client.call("Put", key=b"a") for _ in range(8)))
-        hub.heal()
-        assert sorted(each.header.revision for each in replies) == [*range(3, 11)]
-        item = await other.group.query(Get("a"))
-        assert item is not None
-        assert item.version == 9
+    async with connect(etcd_address(follower), tls) as client:
+        await client.call("Put", key=b"a")
+        # The leader has appended the commands, but the follower never learns where.
+        requests = requests_of(follower.group)
+        monkeypatch.setattr(requests, "_on_accepted", fail_instead_of_replying)
+        replies = await asyncio.gather(*(client.call("Put", key=b"a") for _ in range(8)))
+    hub.heal()
+    assert sorted(each.header.revision for each in replies) == [*range(3, 11)]
+    item = await other.group.query(Get("a"))
+    assert item is not None
+    assert item.version == 9
 
 
 async def test_lock_waits_for_a_holder_that_used_the_key_recipe(
@@ -214,7 +224,7 @@ async def test_range_of_100_000_keys_never_stalls_the_loop(
     assert [each.key.decode() for each in plain.kvs] == [each.key for each in puts]
     in_txn = await without_stall(lambda: client.call("Txn", success=nested))
     assert in_txn.responses[0].response_range.kvs == plain.kvs
-    async with gateway(member.address) as http:
+    async with gateway(etcd_address(member)) as http:
         body = {"key": "aw==", "range_end": "bA=="}
         as_json = await without_stall(lambda: http.post("/v3/kv/range", json=body), share=0.02)
     assert len(as_json.json()["kvs"]) == 100_000

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,15 @@ from mosaik.config import Config
 from mosaik.machines.key_value import Get, Put
 from mosaik.replica.calls.results import Watch
 from tests.etcd.certificates import Authority
-from tests.etcd.support import DENIED, Failed, Member, connect, members, revoke
+from tests.etcd.support import (
+    DENIED,
+    Failed,
+    connect,
+    etcd_address,
+    revoke,
+    with_front,
+)
+from tests.support.members import Member, Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -27,9 +34,8 @@ def authority(tmp_path: Path) -> Authority:
 
 
 @pytest_asyncio.fixture
-async def member(tmp_path: Path, authority: Authority) -> AsyncIterator[Member]:
-    async with members(tmp_path, **authority.settings()) as (member,):
-        yield member
+async def member(authority: Authority, members: Members) -> Member:
+    return await members.start(**with_front(**authority.settings()))
 
 
 async def test_client_needs_a_certificate_of_the_authority(
@@ -38,7 +44,7 @@ async def test_client_needs_a_certificate_of_the_authority(
     foreign = authority.context("writer", Authority(tmp_path, "foreign"))
     for context in (None, authority.context(None), foreign):
         with pytest.raises((Failed, OSError)):
-            async with connect(member.address, context) as client:
+            async with connect(etcd_address(member), context) as client:
                 await client.call("Put", key=b"a")
     assert await member.group.query(Get("a")) is None
 
@@ -46,7 +52,7 @@ async def test_client_needs_a_certificate_of_the_authority(
 async def test_certificate_without_a_role_can_do_nothing(
     member: Member, authority: Authority
 ) -> None:
-    async with connect(member.address, authority.context("unknown")) as client:
+    async with connect(etcd_address(member), authority.context("unknown")) as client:
         for method in ("Status", "MemberList", "Alarm", "LeaseLeases", "LeaseGrant", "Compact"):
             with pytest.raises(Failed, match=DENIED):
                 await client.call(method)
@@ -56,17 +62,19 @@ async def test_certificate_without_a_role_can_do_nothing(
 
 @pytest.mark.slow
 async def test_reader_cannot_write_in_either_protocol(member: Member, authority: Authority) -> None:
-    async with connect(member.address, authority.context("reader")) as client:
+    async with connect(etcd_address(member), authority.context("reader")) as client:
         assert (await client.call("Range", key=b"a")).count == 0
         assert (await client.call("MemberList")).members[0].clientURLs == [
-            f"https://{member.address}"
+            f"https://{etcd_address(member)}"
         ]
         assert (await client.call("Status")).leader
         with pytest.raises(Failed, match=DENIED):
             await client.call("Put", key=b"a")
     for name, status in (("reader", 403), ("writer", 200)):
         async with httpx.AsyncClient(verify=authority.context(name), trust_env=False) as http:
-            reply = await http.post(f"https://{member.address}/v3/kv/put", json={"key": "YQ=="})
+            reply = await http.post(
+                f"https://{etcd_address(member)}/v3/kv/put", json={"key": "YQ=="}
+            )
             assert reply.status_code == status
 
 
@@ -74,7 +82,7 @@ async def test_reader_cannot_write_in_either_protocol(member: Member, authority:
 async def test_prefixes_bind_keys_transactions_locks_and_watches(
     member: Member, authority: Authority
 ) -> None:
-    async with connect(member.address, authority.context("app")) as client:
+    async with connect(etcd_address(member), authority.context("app")) as client:
         watch = await client.watch(key=b"app/", range_end=b"app0")
         await client.call("Put", key=b"app/a")
         assert (await watch.receive()).events[0].kv.key == b"app/a"
@@ -101,8 +109,8 @@ async def test_lease_belongs_to_the_name_that_granted_it(
     member: Member, authority: Authority
 ) -> None:
     async with (
-        connect(member.address, authority.context("writer")) as owner,
-        connect(member.address, authority.context("app")) as other,
+        connect(etcd_address(member), authority.context("writer")) as owner,
+        connect(etcd_address(member), authority.context("app")) as other,
     ):
         await owner.call("LeaseGrant", ID=7, TTL=60)
         for method in ("LeaseRevoke", "LeaseKeepAlive"):
@@ -114,8 +122,8 @@ async def test_lease_belongs_to_the_name_that_granted_it(
 
 async def test_revoked_name_gets_no_further_events(member: Member, authority: Authority) -> None:
     async with (
-        connect(member.address, authority.context("writer")) as writer,
-        connect(member.address, authority.context("reader")) as reader,
+        connect(etcd_address(member), authority.context("writer")) as writer,
+        connect(etcd_address(member), authority.context("reader")) as reader,
     ):
         watch = await reader.watch(key=b"a")
         await revoke(member, "reader")
@@ -142,7 +150,7 @@ async def test_read_that_waits_across_a_revocation_learns_nothing(
         await revoke(member, "reader")
         return await query(request, is_strong=is_strong)
 
-    async with connect(member.address, authority.context("reader")) as reader:
+    async with connect(etcd_address(member), authority.context("reader")) as reader:
         await reader.call("Status")
         monkeypatch.setattr(running.requests, "query", query_late)
         # The reply may be ready before the front is woken to end the call.
@@ -157,8 +165,8 @@ async def test_revocation_ends_idle_calls_and_connections(
 ) -> None:
     async with (
         asyncio.timeout(20),
-        connect(member.address, authority.context("writer")) as holder,
-        connect(member.address, authority.context("app")) as revoked,
+        connect(etcd_address(member), authority.context("writer")) as holder,
+        connect(etcd_address(member), authority.context("app")) as revoked,
     ):
         await holder.call("Lock", name=b"app/lock")
         renewals = revoked.open("LeaseKeepAlive")
@@ -179,12 +187,11 @@ async def test_revocation_ends_idle_calls_and_connections(
 @pytest.mark.slow
 def test_large_reply_passes_through_tls_on_uvloop(tmp_path: Path, authority: Authority) -> None:
     async def run() -> None:
-        async with (
-            members(tmp_path, **authority.settings()) as (member,),
-            connect(member.address, authority.context("writer")) as client,
-        ):
-            await client.call("Put", key=b"a", value=bytes(1 << 20))
-            assert (await client.call("Range", key=b"a")).kvs[0].value == bytes(1 << 20)
+        async with Members(tmp_path) as members:
+            member = await members.start(**with_front(**authority.settings()))
+            async with connect(etcd_address(member), authority.context("writer")) as client:
+                await client.call("Put", key=b"a", value=bytes(1 << 20))
+                assert (await client.call("Range", key=b"a")).kvs[0].value == bytes(1 << 20)
 
     with asyncio.Runner(loop_factory=pytest.importorskip("uvloop").new_event_loop) as runner:
         runner.run(run())
@@ -198,7 +205,7 @@ async def test_handshakes_wait_for_their_budget(
     charged, delays = list[float](), [0.0, *[0.001] * 10]
     monkeypatch.setattr(server._handshakes, "charge", charged.append)
     monkeypatch.setattr(server._handshakes, "delay", lambda: delays.pop() if delays else 0.0)
-    async with connect(member.address, authority.context("reader")):
+    async with connect(etcd_address(member), authority.context("reader")):
         assert not delays
         await until(lambda: charged)
 
@@ -225,9 +232,9 @@ async def test_reader_transacts_writer_lists_its_lease_and_operator_revokes_it(
     member: Member, authority: Authority
 ) -> None:
     async with (
-        connect(member.address, authority.context("reader")) as reader,
-        connect(member.address, authority.context("app")) as app,
-        connect(member.address, authority.context("operator")) as operator,
+        connect(etcd_address(member), authority.context("reader")) as reader,
+        connect(etcd_address(member), authority.context("app")) as app,
+        connect(etcd_address(member), authority.context("operator")) as operator,
     ):
         assert (await reader.call("Txn", success=[{"request_range": {"key": b"a"}}])).succeeded
         await app.call("LeaseGrant", ID=7, TTL=60)

@@ -7,7 +7,8 @@ import pytest
 from mosaik.etcd import kv
 from mosaik.etcd.watch import WatchStream
 from mosaik.machines.key_value import Compact, Delete, Put, SetHistory
-from tests.etcd.support import GrpcClient, Member
+from tests.etcd.support import GrpcClient
+from tests.support.members import Member
 
 TURNOVER: list[Any] = [SetHistory(max_events=1), *[Put("other", b"")] * 3]
 KEYS: dict[str, Any] = {"key": b"a", "range_end": b"b"}

@@ -9,7 +9,8 @@ import pytest
 from mosaik.etcd import watch as watch_module
 from mosaik.etcd.store import Store
 from mosaik.machines.key_value import Compact, Delete, Put
-from tests.etcd.support import GrpcClient, Member, Stream
+from tests.etcd.support import GrpcClient, Stream, server_of
+from tests.support.members import Member
 from tests.waiting import until
 
 ALL: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
@@ -31,7 +32,7 @@ async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
     await member.group.execute_many([Put(f"k{n}", bytes(30_000)) for n in range(100)])
     assert await revisions(fast, 101) == [*range(2, 102)]
     assert slow.unacknowledged <= 65535
-    await until(lambda: member.front.budget.held < 400_000)
+    await until(lambda: server_of(member).front.budget.held < 400_000)
     slow.resume()
     assert await revisions(slow, 101) == [*range(2, 102)]
 

@@ -20,7 +20,7 @@ from mosaik.machines import Counter
 from mosaik.replica.snapshots import digests
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backup.checked import check_backup
-from tests.etcd.support import Failed, connect, members
+from tests.etcd.support import Failed, connect, etcd_address, form_voters, with_front
 from tests.replica.snapshots.harness import ONE, VALUE, files
 from tests.support.fakes import KEY, fast
 from tests.support.members import AnyGroup, Member, Members, Settings
@@ -234,8 +234,10 @@ async def test_commands_in_flight_end_without_result(members: Members) -> None:
 
 
 @pytest.mark.slow
-async def test_etcd_port_and_watches_end(tmp_path: Path) -> None:
-    async with members(tmp_path, 3) as (odd, *_), connect(odd.address) as client:
+async def test_etcd_port_and_watches_end(members: Members) -> None:
+    await form_voters(members, 3, with_front())
+    odd = members[0]
+    async with connect(etcd_address(odd)) as client:
         put = await client.call("Put", key=b"a", value=b"1")
         stream = client.open("Watch")
         await stream.send(create_request={"key": b"a"})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -12,8 +11,9 @@ import pytest
 from mosaik import GroupKey
 from mosaik.transport.address import HostPort
 from tests.etcd.certificates import Authority
-from tests.etcd.support import members
+from tests.etcd.support import etcd_address, form_voters, with_front
 from tests.etcd.tools.programs import CLIENTS, needs, output_of
+from tests.support.members import Members, Settings
 
 KEY = GroupKey.generate()
 PASSWORD = KEY.issue("app", role="write", prefixes=["app/"]).reveal()
@@ -73,10 +73,10 @@ class Endpoints(NamedTuple):
 
 
 @pytest.fixture
-async def endpoints(tmp_path: Path) -> AsyncIterator[Endpoints]:
+async def endpoints(tmp_path: Path, members: Members) -> Endpoints:
     authority = Authority(tmp_path)
-    async with members(tmp_path, 3, key=KEY, **authority.server_only()) as group:
-        yield Endpoints([member.address for member in group], authority.file)
+    await form_voters(members, 3, with_front(**authority.server_only()) | Settings(key=KEY))
+    return Endpoints([etcd_address(member) for member in members], authority.file)
 
 
 @pytest.mark.skipif(not CLIENTS.exists(), reason="make test-etcd installs the clients")
@@ -98,14 +98,14 @@ async def test_node_client_logs_in_and_keeps_to_its_prefix(endpoints: Endpoints)
 
 
 async def test_aetcd_which_has_no_tls_logs_in_on_loopback(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     aetcd: Any = pytest.importorskip("aetcd", reason="pip install aetcd")
-    async with (
-        members(tmp_path, key=KEY) as (member,),
-        aetcd.Client(*HostPort.parse(member.address), username="app", password=PASSWORD) as client,
-    ):
+    member = await members.start(**with_front() | Settings(key=KEY))
+    async with aetcd.Client(
+        *HostPort.parse(etcd_address(member)), username="app", password=PASSWORD
+    ) as client:
         await client.put(b"app/color", b"red")
         with pytest.raises(aetcd.ClientError, match="permission denied"):
             await client.get(b"other")

@@ -24,10 +24,11 @@ from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
 from tests.client.member import KEY, member
-from tests.etcd.support import connect, members
+from tests.etcd.support import connect, etcd_address, with_front
 from tests.groups.upgrades.support import AnyGroup, Nodes
 from tests.monitoring.metrics import registry_of
 from tests.support.fakes import World
+from tests.support.members import Members
 from tests.support.probes import applier_of, replica_of, report_of
 from tests.waiting import until
 
@@ -167,8 +168,9 @@ async def test_status_warns_of_open_files(monkeypatch: pytest.MonkeyPatch) -> No
             assert "(open_files)" in warned(node.group)
 
 
-async def test_report_measures_the_etcd_port(tmp_path: Path) -> None:
-    async with members(tmp_path) as (node,), connect(node.address) as client:
+async def test_report_measures_the_etcd_port(members: Members) -> None:
+    node = await members.start(**with_front())
+    async with connect(etcd_address(node)) as client:
         await client.watch(key=b"a")
         await client.watch(key=b"b")
         used = [usage(node.group, name)[0] for name in ("etcd_connections", "etcd_watches")]
