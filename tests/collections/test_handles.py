@@ -1,11 +1,13 @@
-"""Collections on several nodes: roles, versions, isolation of reads, and exactly-once writes."""
+"""Collections on several nodes: roles, versions, isolation of reads, and exactly-once writes.
+
+`members` runs only the nodes, because a collection joins its group by itself.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -42,6 +44,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.tickets import Hs256, Jwt
 from mosaik.transport import MemoryHub
 from tests.support.fakes import KEY, fast
+from tests.support.members import AnyGroup, Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import turns, until
 
@@ -54,44 +57,31 @@ class User:
     roles: set[str]
 
 
-class Nodes:
-    """Nodes on one in-memory transport. Closing a node closes its collections."""
-
-    def __init__(self, stack: AsyncExitStack) -> None:
-        self.hub = MemoryHub()
-        self.stack = stack
-        self.all: list[Network] = []
-
-    async def start(self, data_dir: Path | None = None) -> Network:
-        seeds = self.all[0].addresses if self.all else ()
-        node = Network("test", transport=self.hub.bind, bootstrap=seeds, data_dir=data_dir)
-        self.all.append(await self.stack.enter_async_context(node))
-        return node
-
-
 @pytest.fixture
-async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
+async def members(members: Members, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
     # Keep every handle until its node closes, because a dropped handle warns.
     handles: list[object] = []
     init = vars(Group)["__init__"]
 
-    def keep(group: Group[Any, Any, Any], running: Any) -> None:
+    def keep(group: AnyGroup, running: Any) -> None:
         init(group, running)
         handles.append(group)
 
     monkeypatch.setattr(Group, "__init__", keep)
-    async with AsyncExitStack() as stack:
-        yield Nodes(stack)
+    members.defaults.update(Settings(network={}, memory_links=True, directory=None))
+    yield members
+    await members.stop()
 
 
 @pytest.fixture
-async def node(nodes: Nodes) -> Network:
-    return await nodes.start()
+async def node(members: Members) -> Network:
+    return (await members.add()).network
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("wait", ["offline", "updated", "reaches", "value"])
 async def test_pending_wait_does_not_keep_dropped_collection_running(wait: str) -> None:
+    """It has its own node, because this module's `members` keeps every handle."""
     waits: dict[str, Callable[[Cell[int]], Awaitable[object]]] = {
         "offline": lambda cell: cell.when().offline(),
         "updated": lambda cell: cell.when().updated(),
@@ -108,9 +98,11 @@ async def test_pending_wait_does_not_keep_dropped_collection_running(wait: str) 
         assert wait == "offline" or "last handle was garbage collected" in str(outcome)
 
 
-async def test_reader_is_an_observer_that_follows_the_writer(nodes: Nodes, node: Network) -> None:
+async def test_reader_is_an_observer_that_follows_the_writer(
+    members: Members, node: Network
+) -> None:
     users = Dict.writer(node, "users", str, User, **ALONE)
-    view = Dict.reader(await nodes.start(), "users", str, User, **ALONE)
+    view = Dict.reader((await members.add()).network, "users", str, User, **ALONE)
     assert_type(view, DictReader[str, User])
     assert_type(await users.insert("ann", User("Ann", {"admin"})), User | None)
     assert await view.when().reaches(users.version) == users.version
@@ -119,52 +111,54 @@ async def test_reader_is_an_observer_that_follows_the_writer(nodes: Nodes, node:
     assert not hasattr(view, "insert")
 
 
-async def test_sync_waits_for_a_write_that_the_replica_lacks(nodes: Nodes, node: Network) -> None:
-    other = await nodes.start()
+async def test_sync_waits_for_a_write_that_the_replica_lacks(
+    members: Members, node: Network
+) -> None:
+    other = (await members.add()).network
     cell, view = Cell.writer(node, "c", int, **ALONE), Cell.reader(other, "c", int, **ALONE)
     await view.when().online()
-    nodes.hub.isolate(other.peer)
+    members.world.hub.isolate(other.peer)
     await cell.set(1)
     assert view.get() is None
-    nodes.hub.heal()
+    members.world.hub.heal()
     assert await view.sync() == cell.version
     assert view.get() == 1
 
 
 async def test_late_reader_restores_a_snapshot_and_wakes_waiters(
-    nodes: Nodes, node: Network
+    members: Members, node: Network
 ) -> None:
     options: OpenOptions = {**ALONE, "snapshots": SnapshotPolicy(keep=1)}
     once = Once.writer(node, "seed", str, **options)
     assert [await once.set("first"), await once.set("second")] == [True, False]
     await once.group.snapshot()
-    view = Once.reader(await nodes.start(), "seed", str, **options)
+    view = Once.reader((await members.add()).network, "seed", str, **options)
     assert await view.wait() == "first"
     assert view.version == once.version
 
 
 @pytest.mark.slow
 async def test_lagging_reader_goes_from_its_old_state_straight_to_the_snapshot(
-    nodes: Nodes, node: Network, monkeypatch: pytest.MonkeyPatch
+    members: Members, node: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options: OpenOptions = {**ALONE, "snapshots": SnapshotPolicy(keep=1)}
-    other, load, seen = await nodes.start(), Table.load, set[int]()
-    members, view = Set.writer(node, "s", int, **options), Set.reader(other, "s", int, **options)
-    await members.insert(-1)
-    await view.when().reaches(members.version)
+    other, load, seen = (await members.add()).network, Table.load, set[int]()
+    numbers, view = Set.writer(node, "s", int, **options), Set.reader(other, "s", int, **options)
+    await numbers.insert(-1)
+    await view.when().reaches(numbers.version)
 
     def load_and_read(table: Table, rows: list[Any]) -> None:
         load(table, rows)
         seen.add(len(view))
 
     monkeypatch.setattr(Table, "load", load_and_read)
-    nodes.hub.isolate(other.peer)
-    await until(lambda: not members.group.bonds())
-    await members.extend(range(3000))
-    await members.group.snapshot()
-    nodes.hub.heal()
+    members.world.hub.isolate(other.peer)
+    await until(lambda: not numbers.group.bonds())
+    await numbers.extend(range(3000))
+    await numbers.group.snapshot()
+    members.world.hub.heal()
     await view.when().updated()
-    assert (seen, list(view)) == ({1}, list(members))
+    assert (seen, list(view)) == ({1}, list(numbers))
 
 
 async def test_updated_ignores_writes_that_change_nothing(node: Network) -> None:
@@ -212,10 +206,10 @@ async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: N
 
 
 async def test_store_holds_many_collections_and_refuses_changed_types(
-    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.replica.bonds.bootstrap_guard.JOIN_TIMEOUT", 0.1)
-    node = await nodes.start(tmp_path)
+    node = (await members.add(directory=tmp_path)).network
     options: OpenOptions = {**ALONE, "storage": "sqlite"}
     async with Cell.writer(node, "a", str, **options) as first:
         assert await first.set("a") is None
@@ -243,17 +237,17 @@ async def test_equal_values_match_whatever_their_order_or_number_type(node: Netw
 
 async def test_iterators_keep_their_state_while_writes_are_applied(node: Network) -> None:
     table, vec = Dict.writer(node, "m", int, int, **ALONE), Vec.writer(node, "v", int, **ALONE)
-    members = Set.writer(node, "s", int, **ALONE)
+    numbers = Set.writer(node, "s", int, **ALONE)
     queue = PriorityQueue.writer(node, "q", int, int, int, **ALONE)
     await table.extend({1: 2, 3: 4})
-    await asyncio.gather(vec.extend([1, 2]), members.extend([1, 2]), queue.insert(1, 2, 3))
+    await asyncio.gather(vec.extend([1, 2]), numbers.extend([1, 2]), queue.insert(1, 2, 3))
 
     def iterators() -> list[Iterator[Any]]:
-        views: list[Any] = [table, table.values(), table.items(), vec, members, queue]
+        views: list[Any] = [table, table.values(), table.items(), vec, numbers, queue]
         return [*map(iter, views), reversed(vec), reversed(queue)]
 
     expected, started = [list(each) for each in iterators()], iterators()
-    await asyncio.gather(table.clear(), vec.clear(), members.clear(), queue.clear())
+    await asyncio.gather(table.clear(), vec.clear(), numbers.clear(), queue.clear())
     assert [list(each) for each in started] == expected
 
 
@@ -290,16 +284,16 @@ async def test_invalid_type_or_option_raises_config_error(
 
 
 @pytest.mark.slow
-async def test_pushes_through_a_leader_crash_are_each_applied_once(nodes: Nodes) -> None:
+async def test_pushes_through_a_leader_crash_are_each_applied_once(members: Members) -> None:
     options: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=3, forward_timeout=0.2)}
-    vecs = [Vec.writer(await nodes.start(), "v", int, **options) for _ in range(3)]
+    vecs = [Vec.writer((await members.add()).network, "v", int, **options) for _ in range(3)]
     leader = await vecs[0].group.when().leader_elected()
-    vec = next(v for v, node in zip(vecs, nodes.all, strict=True) if node.peer != leader)
+    vec = next(v for v, node in zip(vecs, members, strict=True) if node.peer != leader)
     await vec.push_back(0)
-    nodes.hub.isolate(leader)  # The follower forwards the pushes and never gets a reply.
+    members.world.hub.isolate(leader)  # The follower forwards the pushes and never gets a reply.
     pushes = asyncio.gather(*map(vec.push_back, range(1, 50)))
     await turns(5)
-    nodes.hub.crash(leader)
+    members.world.hub.crash(leader)
     assert [vec[index] for index in await pushes] == list(range(1, 50))
     assert len(vec) == 50
 

@@ -7,6 +7,7 @@ import copy
 import tempfile
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
@@ -22,9 +23,9 @@ from mosaik.errors import Rejected
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.primitives.position import Cursor
 from mosaik.replica.state import GroupState
-from mosaik.transport import MemoryHub
 from tests.collections.models import CASES, Case
 from tests.support.fakes import KEY, fast
+from tests.support.members import Members
 
 Step = tuple[str, tuple[Any, ...]]
 #: Opens the collection with the state that it had when it was closed.
@@ -147,12 +148,11 @@ def test_durable_group_matches_the_plain_structure(
 
     @asynccontextmanager
     async def start() -> AsyncGenerator[Any]:
-        async with (
-            Network("model", data_dir=directory, transport=MemoryHub().bind) as network,
-            case.open(network, "model", *case.types, **options) as handle,
-        ):
-            await handle.when().online()
-            yield handle
+        async with Members(Path(directory)) as members:
+            member = await members.add(network={}, memory_links=True)
+            async with case.open(member.network, "model", *case.types, **options) as handle:
+                await handle.when().online()
+                yield handle
 
     with tempfile.TemporaryDirectory() as directory:
         asyncio.run(run(start, case.model(), data.draw(scripts(case, 15))))
