@@ -1,4 +1,7 @@
-"""Helpers for the tests of the blocking API."""
+"""Helpers for the tests of the blocking API.
+
+They do not use `members`, because the blocking `Network` and its builder are part of their subject.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What the tests of streams share."""
+"""What the tests of streams share.
+
+They run no group, so they start plain nodes and do not use `members`.
+"""
 
 from __future__ import annotations
 
