@@ -40,6 +40,8 @@ _logger: Final = logging.getLogger("mosaik.groups")
 
 #: Raises `msgspec.DecodeError` for anything but the contents of a witness file.
 decode_testimony: Final = msgspec.msgpack.Decoder(Testimony).decode
+#: After this many frames in a row without a file, as beside the leader, only one in as many looks for it.
+_LOOK_INTERVAL: Final = 64
 
 
 class WitnessFile(Protocol):
@@ -99,17 +101,22 @@ class WitnessReader:
     def __init__(self, files: WitnessFiles) -> None:
         self._files: Final = files
         self._file: WitnessFile | None = None
+        self._misses = 0
 
     def read(self, cluster_id: bytes) -> bytes:
         """Return evidence for the calls that have already begun, or nothing. Never keep it for later ones."""
         try:
             file = self._file
             if file is None:
+                self._misses += 1
+                if self._misses > _LOOK_INTERVAL and self._misses % _LOOK_INTERVAL:
+                    return b""
                 file = self._file = self._files.open(cluster_id.hex())
+                self._misses = 0
             evidence = file.read()
             if file.is_locked():
                 return evidence
         except OSError as error:
             reraise_interruption(error)
-        self._file = None  # The next frame looks for a newer file.
+        self._file = None  # A later frame looks for a newer file.
         return b""

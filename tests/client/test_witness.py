@@ -325,3 +325,13 @@ async def test_store_is_exclusive_unless_it_is_on_a_server(
     storage: Any = Server(str(tmp_path)) if kind == "server" else kind
     member = await members.start(**SERVING | Settings(directory=tmp_path, storage=storage))
     assert port_of(member.group).is_store_exclusive == (kind != "server")
+
+
+async def test_leader_with_a_lease_does_not_judge_evidence(
+    monkeypatch: pytest.MonkeyPatch, voters: list[Member]
+) -> None:
+    leader, follower, _ = voters
+    async with worker_of(leader, beside=follower) as worker:
+        returns(Requests._use_lease, leader.group.applied).plant(monkeypatch)
+        assert await worker.query(VALUE) == 1
+    assert not witnessed(leader)

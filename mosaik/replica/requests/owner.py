@@ -231,8 +231,10 @@ class Requests:
         """
 
         def report_from(offset: int, request: Request, outcomes: Outcomes) -> None:
-            start, stop, first, results, error = outcomes
-            report(Outcomes(offset + start, offset + stop, first, results, error))
+            start, stop = outcomes.start, outcomes.stop
+            if offset:
+                outcomes = outcomes._replace(start=offset + start, stop=offset + stop)
+            report(outcomes)
             if stop == len(request.payloads):
                 request.futures[0].set_result(None)
 
@@ -322,17 +324,16 @@ class Requests:
         return QueryResultAt(self._gate.query(query), Index(self._applier.applied))
 
     def known_index(self, evidence: bytes, queries: int) -> int:
-        """Return a read index for a client's queries from their witness or a lease, or else 0."""
-        port = self._port
-        if evidence and port.core is not None and port.is_store_exclusive:
+        """Return a read index for a client's queries from a lease or their witness, or else 0."""
+        port, index = self._port, self._use_lease()
+        if not index and evidence and port.core is not None and port.is_store_exclusive:
             try:
                 index = port.core.witnessed_index(decode_testimony(evidence))
             except DecodeError:
-                index = 0
+                return 0
             if index:
                 port.activity.counters.queries_witnessed += queries
-                return index
-        return self._use_lease()
+        return index
 
     def catch_up(self, known_index: int = 0) -> Pending[int]:
         """Return a future for the applied index, once that covers all earlier commits."""
