@@ -353,7 +353,8 @@ class Log:
                 runs = self._tail.between(first, self.snapshot_index)
             if runs is None:
                 raise InternalError(f"entry {first} was evicted before it was written")
-            entries = Entries[Any](runs)
+            taken: Entries[Any] = Entries(runs)  # A call of `Entries[Any]` would be much slower.
+            entries = taken
             self.submitted = runs[-1].last
             self._first_pending = self.submitted + 1
         self._reset_to = self._truncate_from = None

@@ -68,6 +68,7 @@ from mosaik.replica.bonds.wire import (
     HandshakeStart,
     KeyProofs,
     PeerBonded,
+    Raft,
     StatusReply,
     StatusRequest,
 )
@@ -581,7 +582,10 @@ class Mesh:
     def _on_message(self, bond: Bond, message: BondEvent) -> None:
         if self.bonds.get(bond.remote) is not bond:
             return  # The bond was replaced in the turn in which this message was read.
-        if isinstance(message, (StatusRequest, StatusReply)):
+        if isinstance(message, Raft):  # Nearly all are, and each failed test of a struct is slow.
+            self._pacer.unheard.discard(bond.remote)
+            self._listener.on_message(bond, message)
+        elif isinstance(message, (StatusRequest, StatusReply)):
             self.statuses.on_message(bond, message)
         elif isinstance(message, KeyProofs):
             self.keys.on_message(bond, message)

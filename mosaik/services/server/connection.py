@@ -32,7 +32,9 @@ from functools import partial
 from itertools import count, repeat
 from math import inf
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, assert_never
+from typing import Any, Final, assert_never
+
+from msgspec import Struct
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
@@ -148,7 +150,7 @@ _NOT_RESULTS: Final = (
 _payloads: Final = attrgetter("payloads")
 
 
-class ServedGroup(NamedTuple):
+class ServedGroup(Struct, frozen=True):
     """What the connections of one group share.
 
     Attributes:

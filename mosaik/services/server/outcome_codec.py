@@ -1,9 +1,8 @@
 """The encoding of the results and errors that a member sends to a client."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from itertools import chain, repeat
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from mosaik import errors
 from mosaik._util.interruptions import reraise_interruption
@@ -60,7 +59,10 @@ class OutcomeCodec:
 
     @property
     def _results(self) -> ResultCodec:
-        return self._plain or cast("ReturnedReader", self.returned).codec
+        if self._plain is not None:
+            return self._plain
+        assert self._returned_under is not None
+        return (self._adopted or self._returned_under(None)).codec
 
     def encode_result(self, result: Any, limit: int = MAX_PAYLOAD) -> bytes:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
@@ -84,22 +86,22 @@ class OutcomeCodec:
             return None
 
     def decode_results(
-        self, items: Sequence[Any], requests: Iterable[Any], may_have_new_literals: bool = False
+        self, items: Sequence[Any], requests: Sequence[Any], may_have_new_literals: bool = False
     ) -> Sequence[Any]:
         """Return the results for items of `results_codec`.
 
         A `CodecError` takes the place of one that cannot be decoded.
         """
         results: list[Any] = []
-        requests, returned = list(requests), self.returned
-        for item, request in zip(items, chain(requests, repeat(None)), strict=False):
+        returned = self.returned
+        for at, item in enumerate(items):
             try:
                 if type(item) is not bytes:
                     results.append(item)
                 elif returned is None:
                     results.append(self._results.read(item))
                 else:
-                    results.append(returned.read_result(item, request))
+                    results.append(returned.read_result(item, requests[at]))
             except CodecError as error:
                 reraise_interruption(error)
                 cls = UnreadableRejection if is_error(item) else CodecError

@@ -220,7 +220,7 @@ def test_leader_that_has_not_applied_the_purge_logs_no_argument(kind: Any, is_ne
 @pytest.mark.parametrize(
     ("is_new", "bug"),
     [
-        (True, edits(RepeatFilter._must_wait, "last.term != view.term", "False")),
+        (True, edits(RepeatFilter._must_wait, "applier.last_id.term != view.term", "False")),
         (False, edits(RepeatFilter._is_unapplied, "key in unapplied", "False")),
     ],
 )

@@ -59,12 +59,13 @@ class Budget:
         _collections.is_next_free = True
         self._seconds: Final = max(election_timeout / 4, _MIN_SECONDS)
         self._end: Final = _spent_seconds() + self._seconds
+        now = time.perf_counter()
         #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
-        self._check_from = time.perf_counter() + self._seconds
+        self._check_from = now + self._seconds
         #: The elapsed seconds counted so far, and the time of the last measurement.
         self._elapsed, self._measured_at = self._seconds, self._check_from
         #: Before this time, `used` cannot be above `NEAR`.
-        self.near_from: Final = time.perf_counter() + NEAR * self._seconds
+        self.near_from: Final = now + NEAR * self._seconds
         self.is_exhausted = False
 
     def used(self, since: float = -inf) -> float:

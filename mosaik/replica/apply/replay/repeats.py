@@ -27,7 +27,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from mosaik.consensus import Accepted, Refused, Submit
 from mosaik.primitives.session_header import (
@@ -53,7 +55,7 @@ _MARGIN_MS: Final = 1000
 _Key = tuple[bytes, str]
 
 
-class _Batch(NamedTuple):
+class _Batch(Struct):
     payloads: Sequence[bytes]
     reply: Callable[[Reply], None]
     is_forwarded: bool
@@ -158,10 +160,10 @@ class RepeatFilter:
         )
 
     def _must_wait(self, header: SessionHeader) -> bool:
-        view, last = self._port.view, self._applier.last_id
+        view, applier = self._port.view, self._applier
         if view is None or not view.is_leader:
             return False  # The core refuses it.
-        return not self._is_restored() or (bool(header.key) and last.term != view.term)
+        return not self._is_restored() or (bool(header.key) and applier.last_id.term != view.term)
 
     def _is_repeat(self, header: SessionHeader) -> bool:
         if header.key and self._is_unapplied((header.key, header.caller)):
