@@ -36,7 +36,17 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
     """Measure both groups in ``runs`` pairs for each variant, and return a table."""
     seconds *= 4  # A run must span several uploads.
     title = f"{storage}, {_WORKLOAD.outstanding} puts in flight"
-    lines = [[title, "CPU µs per put, off", "on", "ratio", "p99 ms, off", "on", "ratio"]]
+    lines = [
+        [
+            title,
+            "CPU µs per put, off",
+            "CPU, on",
+            "CPU ratio",
+            "p99 ms, off",
+            "p99, on",
+            "p99 ratio",
+        ]
+    ]
     for name, settings, tail in _VARIANTS:
         off, on = await _compare(storage, settings, runs=runs, seconds=seconds, tail=tail)
         cells = [name]

@@ -27,6 +27,8 @@ class Report(NamedTuple):
             if block.startswith("|"):
                 titles, _, *lines = (line.split("|")[1:-1] for line in block.splitlines())
                 names = [title.strip() for title in titles]
+                if len(set(names)) < len(names):
+                    raise ValueError(f"two columns have the same title: {names}")
                 rows += [dict(zip(names, map(_value, line), strict=True)) for line in lines]
         return cls(text, rows)
 

@@ -33,7 +33,7 @@ __all__ = ["MIB", "Growth", "growth_table", "join_under_load", "measure"]
 MIB: Final = 1024 * 1024
 PHASES: Final = 5
 OUTSTANDING: Final = 1000
-#: The number of puts between two samples of the disk usage.
+#: The number of puts between two samples of the disk usage. The last put of a load takes one too.
 SAMPLE_INTERVAL: Final = 5000
 
 
@@ -82,7 +82,7 @@ class _Load:
         while self.puts < self.limit:
             number = self.puts = self.puts + 1
             await self.group.execute(Map.Insert(f"key-{number % self._keys:012}", VALUE))
-            if number % SAMPLE_INTERVAL == 0:
+            if number % SAMPLE_INTERVAL == 0 or number == self.limit:
                 self.growth.disk[number] = await asyncio.to_thread(self._disk_usage)
 
     def _disk_usage(self) -> int:

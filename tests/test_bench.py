@@ -8,10 +8,12 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import cast
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bench import backup, snapshots
 from bench.alternation import alternate
 from bench.applications import compare as applications
 from bench.applications.bank import ACCOUNTS, OPENING_BALANCE, WORKLOADS, AuditFailed, Books, audit
@@ -39,6 +41,28 @@ async def test_alternate_reverses_every_other_round_and_keeps_results_with_their
 def test_report_of_tables_converts_numbers_and_keeps_text() -> None:
     text = "Title\n\n| store | puts/s |\n|---|--:|\n| lmdb | 1,200 |\n\nA sentence."
     assert Report.of_tables(text).data == [{"store": "lmdb", "puts/s": 1200.0}]
+
+
+def test_report_of_tables_refuses_columns_with_the_same_title() -> None:
+    with pytest.raises(ValueError, match="same title"):
+        Report.of_tables("| ratio | ratio |\n|--:|--:|\n| 1 | 2 |")
+
+
+async def test_backup_table_keeps_every_column_as_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup, "_compare", AsyncMock(return_value=([(2, 5)], [(6, 20)])))
+    rows = cast(
+        "list[dict[str, object]]",
+        Report.of_tables(await backup.run("sqlite", runs=1, seconds=1)).data,
+    )
+    assert [*rows[0].values()] == ["default settings", 2, 6, 3, 5, 20, 4]
+
+
+@needs_linux("/proc")
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_snapshots_part_measures_disk_usage_before_the_first_periodic_sample() -> None:
+    (checkpoint,) = (await snapshots.measure("sqlite", [10], snapshots=False)).checkpoints
+    assert checkpoint.peak_disk == checkpoint.disk > 0
 
 
 @pytest.mark.slow
