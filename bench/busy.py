@@ -152,6 +152,7 @@ async def _measure(directory: Path, place: str, storage: str, runs: int) -> _Res
     else:
         application = _embedded(cluster, storage, leads=place == "leader")
     async with cluster, application as write:
+        # Not `in_turns`: the loop counts as busy only after a while, so a phase depends on the one before.
         for _ in range(runs):
             result.idle += await _time_writes(write, time.monotonic() + _PHASE)
             alone = await _handle(time.monotonic() + _PHASE)

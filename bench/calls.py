@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from math import inf
 from types import new_class
 from typing import Annotated, Any, Final
 from uuid import UUID
@@ -14,6 +15,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from pydantic import BaseModel, Field, create_model, field_validator
 
+from bench.alternation import in_turns
 from bench.report import table
 from mosaik import Machine, command
 from mosaik.replica.requests.command_codec import CommandCodec
@@ -161,8 +163,10 @@ def _row(name: str, of: Any, value: Any, turns: int) -> list[str]:
         lambda: runner.commands.admit(payload),
         lambda: codec.encode_key("key", codec.encode_checked(call)),
     )
-    rounds = [[*map(_cpu_microseconds, steps)] for _ in range(turns)]
-    pydantic, member, decode, sender = map(min, zip(*rounds, strict=True))
+    fastest = dict.fromkeys(steps, inf)
+    for _, step in in_turns(steps, turns):
+        fastest[step] = min(fastest[step], _cpu_microseconds(step))
+    pydantic, member, decode, sender = fastest.values()
     ratio = member / pydantic
     return [
         name,

@@ -7,7 +7,6 @@ import sys
 import tempfile
 import time
 import zlib
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -16,6 +15,7 @@ from random import Random
 from statistics import median
 from typing import Final, NamedTuple
 
+from bench.alternation import in_turns
 from bench.groups.compare import running, settle
 from bench.processes import NotRun, cpu_seconds
 from bench.recovery.on_etcd import RecoverableEtcd
@@ -44,7 +44,6 @@ async def run(storage: str, *, keys: int, runs: int) -> str:
         for at in range(0, keys, _BATCH)
     ]
     backups: dict[Recoverable, Path] = {}
-    costs: defaultdict[tuple[str, Recoverable], list[_Cost]] = defaultdict(list)
     notes: list[str] = []
     async with AsyncExitStack() as stack:
         for system in (RecoverableMosaik(storage), RecoverableEtcd()):
@@ -54,13 +53,13 @@ async def run(storage: str, *, keys: int, runs: int) -> str:
                 notes.append(f"{system.name}: not run: {reason}.")
             else:
                 backups[system] = await system.fill(batches)
-        for turn in range(runs):
+        costs = {(title, each): list[_Cost]() for title in _STEPS for each in backups}
+        for _, each in in_turns([*backups], runs):
             for title, step in _STEPS.items():
-                for each in [*backups][:: -1 if turn % 2 else 1]:
-                    cost = await step(each, backups[each])
-                    costs[title, each].append(cost)
-                    print(f"{each.name}, {title}: {cost.elapsed:.2f} s", file=sys.stderr)
-                    await settle(each)
+                cost = await step(each, backups[each])
+                costs[title, each].append(cost)
+                print(f"{each.name}, {title}: {cost.elapsed:.2f} s", file=sys.stderr)
+                await settle(each)
         sizes = [f"{sum(map(len, _contents(it))) / 1e6:,.1f} MB" for it in backups.values()]
     lines = [["step", "system", "seconds (range)", "CPU seconds"]]
     for (title, each), measured in costs.items():

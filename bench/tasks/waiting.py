@@ -4,6 +4,7 @@ import time
 from statistics import median
 from typing import Any, Final
 
+from bench.alternation import alternate
 from bench.report import table
 from mosaik import Machine, TaskRun, command, task
 from mosaik.testing import MemoryGroup
@@ -38,11 +39,11 @@ async def _microseconds(group: Any) -> float:
 
 async def run(seconds: float) -> str:
     """Return the table."""
-    turns: list[tuple[float, float]] = []
+    turns: list[tuple[float, ...]] = []
     async with MemoryGroup(Plain) as plain, MemoryGroup(Scheduled) as scheduled:
         end = time.monotonic() + seconds
         while not turns or time.monotonic() < end:
-            turns.append((await _microseconds(plain), await _microseconds(scheduled)))
+            turns += zip(*await alternate((plain, scheduled), _microseconds, 2), strict=True)
     alone, beside = (median(each) for each in zip(*turns, strict=True))
     lines = [
         ["Periodic tasks that wait", "CPU per command (µs)", "Beside none (µs)", "Ratio"],
