@@ -1,12 +1,13 @@
 """A machine whose unfinished work holds the mark."""
 
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated
 
 from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, backfill, command, task
 from mosaik.services.operations.timers import list_sweeps
-from tests.services.purge.nodes import Nodes
+from tests.services.purge.backends import on
 from tests.services.purge.people import MARK
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -83,12 +84,11 @@ class IndexedAccounts(Accounts):
     by_login: Annotated[Table[str, str], IndexOf("rows", "login", unique=True)]
 
 
-async def stop_index_build_at_mark(nodes: Nodes) -> Any:
+async def stop_index_build_at_mark(members: Members) -> AnyGroup:
     """Start a member whose index build is stopped with the mark as its cursor, and delete that row."""
-    group = await nodes.start("sqlite", machine=Accounts)
-    await group.execute(Accounts.fill())
-    await nodes.stop("sqlite")
-    group = await nodes.start("sqlite", machine=IndexedAccounts)
+    member = await members.start(**on("sqlite", machine=Accounts))
+    await member.group.execute(Accounts.fill())
+    group = await member.restart(machine=IndexedAccounts)
     await until(lambda: any(each.fault for each in list_sweeps(replica_of(group))), 60)
     await group.execute(Accounts.erase([MARK]))
     return group

@@ -19,9 +19,10 @@ from mosaik.services.purge import leftovers, progress
 from mosaik.services.purge.unfinished import prepare_unfinished_work
 from tests.planting import Change, edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
-from tests.services.purge.nodes import Nodes
+from tests.services.purge.backends import backed_up_to, on, start_with_learner, store_and_delete
 from tests.services.purge.people import People, holders
 from tests.support.fakes import KEY
+from tests.support.members import Members
 from tests.support.probes import replica_of, view_of
 from tests.waiting import until
 
@@ -34,16 +35,18 @@ class Verdict(NamedTuple):
 class InPython:
     """An operator who uses `Operator`."""
 
-    def __init__(self, nodes: Nodes) -> None:
-        self.nodes = nodes
+    def __init__(self, members: Members, directory: Path) -> None:
+        self.members = members
+        self.directory = directory
+        self.purges_backups = False
 
     async def purge(self) -> Verdict:
-        async with self.nodes.operator() as operator:
-            report = await operator.purge(backups=self.nodes.backup_url is not None)
+        async with self.members[0].operator(timeout=60) as operator:
+            report = await operator.purge(backups=self.purges_backups)
         return Verdict(report.is_complete, report.obstacles)
 
     async def forget(self, peer: str) -> None:
-        async with self.nodes.operator() as operator:
+        async with self.members[0].operator(timeout=60) as operator:
             await operator.forget(peer)
 
 
@@ -51,12 +54,12 @@ class InShell(InPython):
     """An operator who uses the command line."""
 
     async def run(self, *words: str) -> subprocess.CompletedProcess[str]:
-        addresses = [each.addresses[0] for each in self.nodes.networks.values()]
-        config, key = self.nodes.directory / "mosaik.toml", self.nodes.directory / "group.key"
+        addresses = [*self.members[0].addresses]
+        config, key = self.directory / "mosaik.toml", self.directory / "group.key"
         if not key.exists():
             KEY.write_file(key)
         config.write_text(
-            f'[network]\nname = "purge"\nbootstrap = {addresses}\n[group]\nkey_file = "group.key"\n'
+            f'[network]\nname = "test"\nbootstrap = {addresses}\n[group]\nkey_file = "group.key"\n'
         )
         command = [sys.executable, "-m", "mosaik", *words, f"--config={config}", "--timeout=60"]
         return await asyncio.to_thread(
@@ -64,7 +67,7 @@ class InShell(InPython):
         )
 
     async def purge(self) -> Verdict:
-        backups = ["--backups"] if self.nodes.backup_url else []
+        backups = ["--backups"] if self.purges_backups else []
         purged = await self.run("purge", "--yes", "--json", *backups)
         report = json.loads(purged.stdout)
         assert purged.returncode == (0 if report["is_complete"] else 1)
@@ -79,34 +82,29 @@ class InShell(InPython):
 
 
 class Scene:
-    """Nodes that have stored and deleted the mark, and the means to follow each kind of remedy."""
+    """Members that have stored and deleted the mark, and the means to follow each kind of remedy."""
 
-    def __init__(self, nodes: Nodes, operator: InPython) -> None:
-        self.nodes = nodes
-        self.operator = operator
-        #: The names of the stopped nodes, by the start of their peer ids.
-        self.stopped: dict[str, str] = {}
+    def __init__(self, members: Members, directory: Path, operator: type[InPython]) -> None:
+        self.members = members
+        self.directory = directory
+        self.operator = operator(members, directory)
         #: False if even the incomplete purge must erase the mark.
         self.keeps_mark = True
 
-    async def stop(self, name: str) -> None:
-        self.stopped[self.nodes.networks[name].peer.short] = name
-        await self.nodes.stop(name)
-
     async def follow(self, obstacle: str) -> None:
-        directory = self.nodes.directory
+        by_id = {each.peer.short: each for each in self.members}
         if found := re.search(r"delete them and run `mosaik member forget (\w+)`", obstacle):
-            shutil.rmtree(directory / self.stopped[found[1]])
+            shutil.rmtree(by_id[found[1]].directory)
             await self.operator.forget(found[1])
         elif found := re.match(r"(\w+) is unavailable; start it", obstacle):
-            await self.nodes.start(self.stopped[found[1]])
+            await by_id[found[1]].start()
         elif found := re.search(r": (.+) was not rewritten; delete it", obstacle):
             Path(found[1]).unlink()
         elif found := re.search(r"delete those whose names begin with ([\w-]+)", obstacle):
-            for path in (directory / "bucket").glob(f"{found[1]}*"):
+            for path in (self.directory / "bucket").glob(f"{found[1]}*"):
                 path.unlink()
         elif "correct the rows that `mosaik status` names" in obstacle:
-            group = self.nodes.groups["sqlite"]
+            group = self.members[0].group
             await group.execute(Accounts.put(["twin"]))
             await until(lambda: not list_sweeps(replica_of(group)), 60)
         else:
@@ -114,76 +112,65 @@ class Scene:
 
     async def check(self) -> None:
         first = await self.operator.purge()
-        assert bool(holders(self.nodes.directory)) == self.keeps_mark
+        assert bool(holders(self.directory)) == self.keeps_mark
         assert not first.is_complete, "the purge claims success"
         for obstacle in first.obstacles:
             await self.follow(obstacle)
         second = await self.operator.purge()
         assert second.is_complete, second.obstacles
-        assert not holders(self.nodes.directory)
+        assert not holders(self.directory)
 
 
 async def member_is_down(scene: Scene) -> None:
-    scene.nodes.settings = {"max_voters": 1}
-    await scene.nodes.start("lmdb")
-    await scene.nodes.start("sqlite")
-    await scene.nodes.store_and_delete()
-    await scene.stop("sqlite")
+    _, learner = await start_with_learner(scene.members)
+    await learner.stop()
 
 
 async def member_was_removed_automatically(scene: Scene) -> None:
-    nodes = scene.nodes
-    nodes.settings = {"max_voters": 1, "dead_voter_timeout": 1.5}
-    group = await nodes.start("lmdb")
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    await scene.stop("sqlite")
-    await until(lambda: not view_of(group).configuration.learners, 60)
+    voter, learner = await start_with_learner(scene.members, dead_voter_timeout=1.5)
+    await learner.stop()
+    await until(lambda: (view := view_of(voter.group)) and not view.configuration.learners, 60)
     for _ in range(2):  # Only the snapshots then know of the member.
-        await group.execute(People.add())
-        await group.snapshot()
-    await nodes.stop("lmdb")
-    await nodes.start("lmdb")
+        await voter.group.execute(People.add())
+        await voter.group.snapshot()
+    await voter.restart()
 
 
 async def snapshot_store_was_moved(scene: Scene) -> None:
-    nodes = scene.nodes
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    await nodes.stop("sqlite")
-    moved = shutil.copytree(nodes.directory / "sqlite" / "snapshots", nodes.directory / "moved")
-    nodes.snapshots_url = moved.as_uri()
-    await nodes.start("sqlite")
+    member = await scene.members.start(**on("sqlite"))
+    await store_and_delete(scene.members)
+    await member.stop()
+    moved = shutil.copytree(member.directory / "snapshots", scene.directory / "moved")
+    await member.start(snapshots={"keep": 2, "url": moved.as_uri()})
 
 
 async def index_build_is_stopped(scene: Scene) -> None:
-    await stop_index_build_at_mark(scene.nodes)
+    await stop_index_build_at_mark(scene.members)
     scene.keeps_mark = False
 
 
 async def backup_has_an_earlier_cluster(scene: Scene) -> None:
-    nodes = scene.nodes
-    (nodes.directory / "bucket").mkdir()
-    nodes.backup_url = (nodes.directory / "bucket").as_uri()
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    await nodes.stop("sqlite")
-    data_dir = nodes.directory / "sqlite"
-    (data_dir / "key").rename(nodes.directory / "key")
+    bucket = scene.directory / "bucket"
+    scene.operator.purges_backups = True
+    member = await scene.members.start(**on("sqlite", network=backed_up_to(bucket)))
+    await store_and_delete(scene.members)
+    await member.stop()
+    data_dir = member.directory
+    (data_dir / "key").rename(scene.directory / "key")
     shutil.rmtree(data_dir)
     data_dir.mkdir(0o700)
-    (nodes.directory / "key").rename(data_dir / "key")
+    (scene.directory / "key").rename(data_dir / "key")
     command = [
         "log",
         "restore",
-        nodes.backup_url,
+        bucket.as_uri(),
         "sqlite",
         "--new-cluster",
         "--yes",
         f"--data-dir={data_dir}",
     ]
     await asyncio.to_thread(subprocess.run, [sys.executable, "-m", "mosaik", *command], check=True)
-    await nodes.start("sqlite")
+    await member.start()
 
 
 Arrange = Callable[[Scene], Awaitable[None]]
@@ -198,8 +185,10 @@ SCENES: list[Arrange] = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("arrange", SCENES[:4])
-async def test_report_is_complete_only_after_the_remedies(nodes: Nodes, arrange: Arrange) -> None:
-    await arrange(scene := Scene(nodes, InPython(nodes)))
+async def test_report_is_complete_only_after_the_remedies(
+    members: Members, tmp_path: Path, arrange: Arrange
+) -> None:
+    await arrange(scene := Scene(members, tmp_path, InPython))
     await scene.check()
 
 
@@ -207,21 +196,24 @@ async def test_report_is_complete_only_after_the_remedies(nodes: Nodes, arrange:
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("arrange", SCENES)
-async def test_exit_status_is_0_only_after_the_remedies(nodes: Nodes, arrange: Arrange) -> None:
-    await arrange(scene := Scene(nodes, InShell(nodes)))
+async def test_exit_status_is_0_only_after_the_remedies(
+    members: Members, tmp_path: Path, arrange: Arrange
+) -> None:
+    await arrange(scene := Scene(members, tmp_path, InShell))
     await scene.check()
 
 
-async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(nodes: Nodes) -> None:
-    (nodes.directory / "bucket").mkdir()
-    nodes.backup_url = (nodes.directory / "bucket").as_uri()
-    group = await nodes.start("lmdb")
-    await nodes.store_and_delete()
+async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(
+    members: Members, tmp_path: Path
+) -> None:
+    group = (await members.start(**on("lmdb", network=backed_up_to(tmp_path / "bucket")))).group
+    await store_and_delete(members)
     retained = await group.purge()
+    assert retained.backup is not None
     assert (retained.is_complete, retained.backup.state) == (True, "retained")
-    assert {each.split("/")[0] for each in holders(nodes.directory)} == {"bucket"}
+    assert {each.split("/")[0] for each in holders(tmp_path)} == {"bucket"}
     assert (await group.purge(backups=True)).is_complete
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
 
 
 @pytest.mark.real_time
@@ -244,9 +236,9 @@ async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(nodes: N
     ],
 )
 async def test_check_finds_false_success_with_planted_bug(
-    nodes: Nodes, arrange: Arrange, bug: Change, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, arrange: Arrange, bug: Change, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bug.plant(monkeypatch)
-    await arrange(scene := Scene(nodes, InPython(nodes)))
+    await arrange(scene := Scene(members, tmp_path, InPython))
     with pytest.raises(AssertionError, match="the purge claims success"):
         await scene.check()

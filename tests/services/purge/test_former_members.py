@@ -1,5 +1,7 @@
 """Which removed members the log remembers, and how they get off the list."""
 
+from pathlib import Path
+
 import pytest
 
 from mosaik.errors import UnknownMember
@@ -20,8 +22,9 @@ from mosaik.services.purge.progress import report_purge
 from tests.planting import edits, skips
 from tests.replica.snapshots.durable_counter import Durable
 from tests.replica.snapshots.harness import ONE as INCREMENT
-from tests.services.purge.nodes import Nodes
+from tests.services.purge.backends import ONE_VOTER, on, start_with_learner, store_and_delete
 from tests.services.purge.people import MARK, holders
+from tests.support.members import Members, Settings
 from tests.support.probes import replica_of
 
 
@@ -82,28 +85,20 @@ def test_overflow_is_counted_and_a_repeated_write_off_spares_later_ones() -> Non
     assert state.after(Forget(unlisted=2), 6).unlisted == 1
 
 
-async def start_with_learner(nodes: Nodes) -> None:
-    nodes.settings = {"max_voters": 1}
-    await nodes.start("lmdb")
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-
-
 @pytest.mark.slow
 async def test_unlisted_member_fails_the_purge_until_it_is_written_off(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(purge_state, "MAX_FORMER", 1)
-    await start_with_learner(nodes)
-    await nodes.start("rocksdb")
-    group, peers = nodes.groups["lmdb"], [nodes.networks[it].peer for it in ("sqlite", "rocksdb")]
-    for name, peer in zip(("sqlite", "rocksdb"), peers, strict=True):
-        await nodes.stop(name)
-        await group.remove(peer)
-    async with nodes.operator() as operator:
-        with pytest.raises(UnknownMember, match=f"the former members are {peers[1].short}"):
-            await operator.forget(nodes.networks["lmdb"].peer)
-        assert await operator.forget(peers[1].short) == peers[1]
+    voter, learner = await start_with_learner(members)
+    last = await members.start(**on("rocksdb", consensus=ONE_VOTER))
+    for each in (learner, last):
+        await each.stop()
+        await voter.group.remove(each.peer)
+    async with voter.operator(timeout=60) as operator:
+        with pytest.raises(UnknownMember, match=f"the former members are {last.peer.short}"):
+            await operator.forget(voter.peer)
+        assert await operator.forget(last.peer.short) == last.peer
         report = await operator.purge()
         assert (report.is_complete, report.outstanding, report.unlisted) == (False, (), 1)
         assert "`mosaik member forget unlisted`" in report.obstacles[0]
@@ -113,11 +108,11 @@ async def test_unlisted_member_fails_the_purge_until_it_is_written_off(
 
 @pytest.mark.slow
 async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await start_with_learner(nodes)
-    group, peer = nodes.groups["lmdb"], nodes.networks["sqlite"].peer
-    await nodes.stop("sqlite")
+    voter, learner = await start_with_learner(members)
+    group, peer = voter.group, learner.peer
+    await learner.stop()
     await group.purge()
     skips(Applier.advance).plant(monkeypatch)
     await group.remove(peer)
@@ -126,55 +121,55 @@ async def test_report_lists_a_member_whose_removal_is_not_applied_yet(
 
 
 @pytest.mark.slow
-async def test_machine_that_resumes_without_a_replay_knows_the_former_members(nodes: Nodes) -> None:
-    nodes.settings = {"max_voters": 1}
-    group = await nodes.start("lmdb", machine=Durable)
-    await nodes.start("sqlite", machine=Durable)
-    peer = nodes.networks["sqlite"].peer
-    await nodes.stop("sqlite")
-    await group.remove(peer)
-    await group.execute(INCREMENT)
-    await nodes.stop("lmdb")
-    machine = replica_of(group).machine.restarted()
-    group = await nodes.start("lmdb", machine=lambda: machine)
-    assert not machine.calls
-    assert [each.peer for each in purger_of(replica_of(group)).state.former] == [peer]
+async def test_machine_that_resumes_without_a_replay_knows_the_former_members(
+    members: Members,
+) -> None:
+    settings = Settings(machine=Durable, consensus=ONE_VOTER)
+    voter, learner = [await members.start(**on(each, **settings)) for each in ("lmdb", "sqlite")]
+    await learner.stop()
+    await voter.group.remove(learner.peer)
+    await voter.group.execute(INCREMENT)
+    await voter.stop()
+    group = await voter.start(machine=voter.machine.restarted())
+    assert not voter.machine.calls
+    assert [each.peer for each in purger_of(replica_of(group)).state.former] == [learner.peer]
 
 
-async def check_leave(nodes: Nodes) -> None:
-    await start_with_learner(nodes)
-    await nodes.groups["sqlite"].leave()
-    assert (await nodes.groups["lmdb"].purge()).is_complete
-    assert not holders(nodes.directory), "the member has left the mark behind"
+async def check_leave(members: Members) -> None:
+    voter, learner = await start_with_learner(members)
+    await learner.group.leave()
+    assert (await voter.group.purge()).is_complete
+    assert not holders(learner.directory.parent), "the member has left the mark behind"
 
 
-async def test_member_that_leaves_erases_its_files_and_is_not_listed(nodes: Nodes) -> None:
-    await check_leave(nodes)
+async def test_member_that_leaves_erases_its_files_and_is_not_listed(members: Members) -> None:
+    await check_leave(members)
 
 
 @pytest.mark.slow
 async def test_search_finds_mark_if_a_leaving_member_keeps_its_free_space(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(Purger.erase_after_leaving, "partial(erase_free_space, opened.store)", "bool").plant(
         monkeypatch
     )
     with pytest.raises(AssertionError, match="left the mark behind"):
-        await check_leave(nodes)
+        await check_leave(members)
 
 
 @pytest.mark.slow
-async def test_member_that_leaves_with_a_leftover_stays_listed(nodes: Nodes) -> None:
-    await start_with_learner(nodes)
-    (nodes.directory / "sqlite" / "export.jsonl").write_text(MARK)
-    await nodes.groups["sqlite"].leave()
-    report = await nodes.groups["lmdb"].purge()
-    assert report.outstanding == (nodes.networks["sqlite"].peer.hex(),)
+async def test_member_that_leaves_with_a_leftover_stays_listed(members: Members) -> None:
+    voter, learner = await start_with_learner(members)
+    (learner.directory / "export.jsonl").write_text(MARK)
+    await learner.group.leave()
+    report = await voter.group.purge()
+    assert report.outstanding == (learner.peer.hex(),)
 
 
-async def test_member_in_memory_keeps_no_snapshot_on_disk(nodes: Nodes) -> None:
+async def test_member_in_memory_keeps_no_snapshot_on_disk(members: Members, tmp_path: Path) -> None:
     """No purge would wait for it after its removal."""
-    nodes.snapshots_url = (nodes.directory / "volume").as_uri()
-    await nodes.start("memory")
-    await nodes.store_and_delete()
-    assert not holders(nodes.directory)
+    await members.start(
+        **on("memory", snapshots={"keep": 2, "url": (tmp_path / "volume").as_uri()})
+    )
+    await store_and_delete(members)
+    assert not holders(tmp_path)

@@ -14,9 +14,10 @@ from mosaik.services.purge import leftovers
 from mosaik.services.purge.member import Purger
 from mosaik.testing.faults import DiskFaults, write_faults
 from tests.planting import edits
-from tests.services.purge.nodes import Nodes
+from tests.services.purge.backends import backed_up_to, on, store_and_delete
 from tests.services.purge.people import BACKENDS, MARK, People, holders
 from tests.support.fakes import fast
+from tests.support.members import AnyGroup, Member, Members
 from tests.support.probes import replica_of
 
 
@@ -26,32 +27,35 @@ def write(path: Path) -> Path:
     return path
 
 
-async def join_other(nodes: Nodes, node: str, storage: str) -> Any:
-    stage = nodes.networks[node].groups().with_key(GroupKey.generate())
-    stage = stage.with_consensus_config(fast(bootstrap_expect=1)).with_row_storage("file")
-    group = stage.with_state_machine(People()).with_log_storage(storage).join()
-    nodes.groups[f"other on {node}"] = group  # It is closed with its node.
-    await group.when().online()
-    await group.execute(People.add())
-    await group.snapshot()
-    return group
+async def start_other_group(members: Members, member: Member, storage: str) -> AnyGroup:
+    other = await members.start(
+        host=member.host,
+        key=GroupKey.generate(),
+        machine=People,
+        storage=storage,
+        consensus=fast(bootstrap_expect=1),
+        steps=lambda builder: builder.with_row_storage("file"),
+    )
+    await other.group.execute(People.add())
+    await other.group.snapshot()
+    return other.group
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", BACKENDS)
-async def test_ordinary_node_has_no_leftovers_after_a_restart(nodes: Nodes, backend: str) -> None:
-    await nodes.start(backend)
-    await nodes.store_and_delete()
-    await nodes.stop(backend)
-    group = await nodes.start(backend)
+async def test_ordinary_node_has_no_leftovers_after_a_restart(
+    members: Members, tmp_path: Path, backend: str
+) -> None:
+    member = await members.start(**on(backend))
+    await store_and_delete(members)
+    group = await member.restart()
     assert not (await group.purge()).obstacles
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
 
 
-async def test_each_unknown_file_is_named_and_kept(nodes: Nodes) -> None:
-    group = await nodes.start("sqlite")
-    data_dir, own = nodes.directory / "sqlite", f"{group.id.hex()[:16]}-"
-    own += nodes.networks["sqlite"].peer.hex()[:16]
+async def test_each_unknown_file_is_named_and_kept(members: Members, tmp_path: Path) -> None:
+    member = await members.start(**on("sqlite"))
+    data_dir, own = member.directory, f"{member.group.id.hex()[:16]}-{member.peer.hex()[:16]}"
     names = (
         "sqlite.db.bak",
         "notes.lock",
@@ -63,10 +67,10 @@ async def test_each_unknown_file_is_named_and_kept(nodes: Nodes) -> None:
         f"old-snapshots/{own}-1.snap",
     )
     paths = [write(data_dir / name) for name in names]
-    paths.append(write(nodes.directory / "outside" / "export.jsonl"))
+    paths.append(write(tmp_path / "outside" / "export.jsonl"))
     (data_dir / "link").symlink_to(paths[-1].parent)
     (data_dir / "loop").symlink_to(data_dir)
-    report = await group.purge()
+    report = await member.group.purge()
     assert [each.state for each in report.members] == ["incomplete"]
     assert len(report.obstacles) == len(paths)
     for path in paths:
@@ -75,61 +79,64 @@ async def test_each_unknown_file_is_named_and_kept(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
-async def test_saved_copy_inside_the_store_is_named_once(nodes: Nodes) -> None:
-    group = await nodes.start("rocksdb")
-    copy = write(nodes.directory / "rocksdb" / "rocksdb" / "set-aside-1.later" / "1.log").parent
-    (obstacle,) = (await group.purge()).obstacles
+async def test_saved_copy_inside_the_store_is_named_once(members: Members) -> None:
+    member = await members.start(**on("rocksdb"))
+    copy = write(member.directory / "rocksdb" / "set-aside-1.later" / "1.log").parent
+    (obstacle,) = (await member.group.purge()).obstacles
     assert f"{copy.name} may hold commands that the group lacks" in obstacle
 
 
 @pytest.mark.slow
-async def test_store_that_cannot_rewrite_its_files_fails_the_purge(nodes: Nodes) -> None:
-    group = await nodes.start("lmdb")
-    replica_of(group).opened.store.rewriter = None
+async def test_store_that_cannot_rewrite_its_files_fails_the_purge(members: Members) -> None:
+    group = (await members.start(**on("lmdb"))).group
+    opened: Any = replica_of(group).opened
+    opened.store.rewriter = None
     (obstacle,) = (await group.purge()).obstacles
     assert "cannot erase its free space; give it a rewrite() method" in obstacle
 
 
-async def test_many_leftovers_become_a_count(nodes: Nodes) -> None:
-    group = await nodes.start("lmdb", machine=Counter)
+async def test_many_leftovers_become_a_count(members: Members) -> None:
+    member = await members.start(**on("lmdb", machine=Counter))
     for number in range(20):
-        write(nodes.directory / "lmdb" / f"export-{number}")
-    obstacles = (await group.purge()).obstacles
+        write(member.directory / f"export-{number}")
+    obstacles = (await member.group.purge()).obstacles
     assert len(obstacles) == 17
     assert "4 more like these" in obstacles[-1]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", ["lmdb", "sqlite"], ids=["own store", "shared store"])
-async def test_files_of_another_running_group_are_no_leftovers(nodes: Nodes, storage: str) -> None:
+async def test_files_of_another_running_group_are_no_leftovers(
+    members: Members, storage: str
+) -> None:
     pytest.importorskip("lmdb")
-    group = await nodes.start("sqlite")
-    other = await join_other(nodes, "sqlite", storage)
-    assert not (await group.purge()).obstacles
+    member = await members.start(**on("sqlite"))
+    other = await start_other_group(members, member, storage)
+    assert not (await member.group.purge()).obstacles
     assert (await other.execute(People.add())).result == 2
 
 
 @pytest.mark.slow
 async def test_store_of_a_group_that_does_not_run_is_named_without_advice_to_delete_it(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
     pytest.importorskip("lmdb")
-    group = await nodes.start("sqlite")
-    other = await join_other(nodes, "sqlite", "lmdb")
+    member = await members.start(**on("sqlite"))
+    other = await start_other_group(members, member, "lmdb")
     await other.close()
-    obstacles = (await group.purge()).obstacles
+    obstacles = (await member.group.purge()).obstacles
     assert obstacles
     assert all(f"is in the store of group {other.id.short}; run that" in it for it in obstacles)
 
 
 @pytest.mark.slow
 async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Groups that purge at the same hour reopen their stores during each other's turns."""
     pytest.importorskip("lmdb")
-    group = await nodes.start("sqlite")
-    other = replica_of(await join_other(nodes, "sqlite", "lmdb"))
+    member = await members.start(**on("sqlite"))
+    other = replica_of(await start_other_group(members, member, "lmdb"))
     has_searched, open_page_files = asyncio.Event(), other._open_page_files
     is_closed, find, search = asyncio.Event(), Purger._find_leftovers, leftovers._Search.unaccounted
     loop = asyncio.get_running_loop()
@@ -152,35 +159,38 @@ async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
     monkeypatch.setattr(other, "_open_page_files", open_after_search)
     monkeypatch.setattr(Purger, "_find_leftovers", find_while_closed)
     monkeypatch.setattr(leftovers._Search, "unaccounted", search_and_tell)
-    assert not (await group.purge()).obstacles
+    assert not (await member.group.purge()).obstacles
 
 
 async def test_backup_in_the_data_directory_is_named_without_advice_to_delete_it(
-    nodes: Nodes,
+    members: Members, tmp_path: Path
 ) -> None:
-    (nodes.directory / "sqlite").mkdir(0o700)
-    (nodes.directory / "sqlite" / "backup").mkdir()
-    nodes.backup_url = (nodes.directory / "sqlite" / "backup").as_uri()
-    group = await nodes.start("sqlite", machine=Counter)
-    (obstacle,) = (await group.purge()).obstacles
+    (data_dir := tmp_path / "data").mkdir(0o700)
+    network = backed_up_to(data_dir / "backup")
+    member = await members.start(
+        **on("sqlite", machine=Counter, directory=data_dir, network=network)
+    )
+    (obstacle,) = (await member.group.purge()).obstacles
     assert "is the continuous backup; move it out" in obstacle
 
 
-async def test_injected_faults_are_no_leftovers(nodes: Nodes) -> None:
-    group = await nodes.start("sqlite", machine=Counter)
-    write_faults(nodes.directory / "sqlite", DiskFaults())
-    assert not (await group.purge()).obstacles
+async def test_injected_faults_are_no_leftovers(members: Members) -> None:
+    member = await members.start(**on("sqlite", machine=Counter))
+    write_faults(member.directory, DiskFaults())
+    assert not (await member.group.purge()).obstacles
 
 
-async def check_stale_log_in_another_store(nodes: Nodes) -> None:
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    await nodes.stop("sqlite")
-    data_dir = nodes.directory / "sqlite"
+async def check_stale_log_in_another_store(members: Members) -> None:
+    member = await members.start(**on("sqlite"))
+    await store_and_delete(members)
+    await member.stop()
+    data_dir = member.directory
     for path in [*data_dir.glob("sqlite.db*")]:
         shutil.copy(path, data_dir / path.name.replace("sqlite", "copy"))
-    group = await nodes.start("sqlite")
-    await join_other(nodes, "sqlite", (data_dir / "copy.db").as_uri().replace("file", "sqlite", 1))
+    group = await member.start()
+    await start_other_group(
+        members, member, (data_dir / "copy.db").as_uri().replace("file", "sqlite", 1)
+    )
     report = await group.purge()
     assert holders(data_dir)
     assert not report.is_complete, "the purge claims success"
@@ -190,14 +200,14 @@ async def check_stale_log_in_another_store(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
-async def test_stale_log_in_the_store_of_another_group_fails_the_purge(nodes: Nodes) -> None:
-    await check_stale_log_in_another_store(nodes)
+async def test_stale_log_in_the_store_of_another_group_fails_the_purge(members: Members) -> None:
+    await check_stale_log_in_another_store(members)
 
 
 @pytest.mark.slow
 async def test_check_finds_false_success_if_any_open_store_passes(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(leftovers._erase_unless_stale, "return False", "pass").plant(monkeypatch)
     with pytest.raises(AssertionError, match="the purge claims success"):
-        await check_stale_log_in_another_store(nodes)
+        await check_stale_log_in_another_store(members)

@@ -33,9 +33,10 @@ from mosaik.storage.backends.lmdb import store as lmdb_engine
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots import file
 from tests.planting import Change, edits, skips
-from tests.services.purge.nodes import Nodes
+from tests.services.purge.backends import on, snapshot_files, start_with_learner, store_and_delete
 from tests.services.purge.people import BACKENDS, MARK, People, add_until, holders
-from tests.support.probes import counters_of, peer_of, replica_of, view_of
+from tests.support.members import Members
+from tests.support.probes import counters_of, replica_of, view_of
 from tests.waiting import until
 
 
@@ -46,42 +47,39 @@ async def first_event(group: Any, since: int = 0) -> object:
         return Compacted
 
 
-async def check_sole_member(nodes: Nodes) -> None:
-    group = await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    assert (await group.purge()).is_complete, "the purge is incomplete"
-    assert not holders(nodes.directory), "the purge is incomplete"
-    assert await first_event(group) is Compacted, "the purge is incomplete"
-    assert len(nodes.snapshots("sqlite")) == 2
+async def check_sole_member(members: Members) -> None:
+    member = await members.start(**on("sqlite"))
+    await store_and_delete(members)
+    assert (await member.group.purge()).is_complete, "the purge is incomplete"
+    assert not holders(member.directory.parent), "the purge is incomplete"
+    assert await first_event(member.group) is Compacted, "the purge is incomplete"
+    assert len(snapshot_files(member)) == 2
 
 
-async def test_purge_of_idle_sole_member_erases_value(nodes: Nodes) -> None:
-    await check_sole_member(nodes)
+async def test_purge_of_idle_sole_member_erases_value(members: Members) -> None:
+    await check_sole_member(members)
 
 
 @pytest.mark.slow
-async def test_learner_that_was_removed_before_purge_erases_value_on_return(nodes: Nodes) -> None:
-    nodes.settings = {"max_voters": 1, "dead_voter_timeout": 1.5}
-    group = await nodes.start("lmdb")
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    await nodes.stop("sqlite")
-    await until(lambda: not view_of(group).configuration.learners, 60)
+async def test_learner_that_was_removed_before_purge_erases_value_on_return(
+    members: Members, tmp_path: Path
+) -> None:
+    voter, learner = await start_with_learner(members, dead_voter_timeout=1.5)
+    group = voter.group
+    await learner.stop()
+    await until(lambda: (view := view_of(group)) and not view.configuration.learners, 60)
     assert (await group.purge()).outstanding
-    assert holders(nodes.directory)
-    await nodes.start("sqlite")
+    assert holders(tmp_path)
+    await learner.start()
     await until(lambda: len(purger_of(replica_of(group)).state.outcomes) == 2, 60)
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
 
 
 @pytest.mark.slow
-async def test_learner_that_is_removed_before_its_turn_stays_outstanding(nodes: Nodes) -> None:
-    nodes.settings = {"max_voters": 1}
-    group = await nodes.start("lmdb")
-    await nodes.start("sqlite")
-    await nodes.store_and_delete()
-    peer = peer_of(nodes.groups["sqlite"])
-    await nodes.stop("sqlite")
+async def test_learner_that_is_removed_before_its_turn_stays_outstanding(members: Members) -> None:
+    voter, learner = await start_with_learner(members)
+    group, peer = voter.group, learner.peer
+    await learner.stop()
     assert (await group.purge()).outstanding == (peer.hex(),)
     await group.remove(peer)
     assert (await report_purge(replica_of(group))).outstanding == (peer.hex(),)
@@ -102,17 +100,17 @@ BUGS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
 async def test_search_finds_value_that_planted_bug_leaves(
-    nodes: Nodes, bug: Change, monkeypatch: pytest.MonkeyPatch
+    members: Members, bug: Change, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bug.plant(monkeypatch)
     with pytest.raises(AssertionError, match="the purge is incomplete"):
-        await check_sole_member(nodes)
+        await check_sole_member(members)
 
 
 async def test_query_waits_while_rows_are_rebuilt(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = await nodes.start("sqlite")
+    group = (await members.start(**on("sqlite"))).group
     await group.execute(People.add())
     rebuild, queries = PageFiles.rebuild, list[Any]()
 
@@ -126,10 +124,10 @@ async def test_query_waits_while_rows_are_rebuilt(
     assert await asyncio.gather(*queries) == [(1, 0), (1, 0)]
 
 
-async def test_watcher_that_is_behind_is_told_of_lost_events(nodes: Nodes) -> None:
-    group = await nodes.start("lmdb")
+async def test_watcher_that_is_behind_is_told_of_lost_events(members: Members) -> None:
+    group = (await members.start(**on("lmdb"))).group
     since = (await group.read_events(EventRequest("people"))).revision
-    await nodes.store_and_delete()
+    await store_and_delete(members)
     await group.purge()
     assert await first_event(group, since) is Compacted
 
@@ -137,13 +135,15 @@ async def test_watcher_that_is_behind_is_told_of_lost_events(nodes: Nodes) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("backends", [BACKENDS, BACKENDS[:1]], ids=["three", "one"])
 async def test_purge_under_load_erases_value_and_fails_no_command(
-    nodes: Nodes, backends: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, backends: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = await nodes.start(*backends)
-    await nodes.store_and_delete()
-    places = {"/".join(each.split("/")[:2]) for each in holders(nodes.directory)}
+    on_sqlite, *_ = [await members.add(**on(each)) for each in backends]
+    await members.form(len(backends))
+    group = on_sqlite.group
+    await store_and_delete(members)
+    places = {"/".join(each.split("/")[:2]) for each in holders(tmp_path)}
     assert len(places) > 2 * len(backends)
-    assert "sqlite/pages" in places
+    assert f"{on_sqlite.directory.name}/pages" in places
     assert await first_event(group) == MARK
     take_turn, turns = Purger._take_turn, list[str]()
 
@@ -155,50 +155,54 @@ async def test_purge_under_load_erases_value_and_fails_no_command(
 
     monkeypatch.setattr(Purger, "_take_turn", watched)
     results, stop = list[int](), list[object]()
-    load = asyncio.gather(*(add_until(each, results, stop) for each in nodes.groups.values()))
+    load = asyncio.gather(*(add_until(each, results, stop) for each in members.groups))
     report = await group.purge()
     stop.append(True)
     await load
     assert (report.outstanding, report.pauses_commands) == ((), len(backends) == 1)
     assert turns == ["begins", "ends"] * len(backends)
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
     assert sorted(results) == [*range(1, len(results) + 1)]
-    for name, each in nodes.groups.items():
-        assert len(nodes.snapshots(name)) >= 2
-        assert await first_event(each) is Compacted
+    for each in members:
+        assert len(snapshot_files(each)) >= 2
+        assert await first_event(each.group) is Compacted
         with pytest.raises(ResultUnavailable):
-            await each.execute(People.put(MARK), idempotency_key="first")
-        assert await each.query(People.totals()) == (len(results), 300)
-        assert not counters_of(each).store_failures
-    assert not holders(nodes.directory)  # The repeats have not written their argument again.
+            await each.group.execute(People.put(MARK), idempotency_key="first")
+        assert await each.group.query(People.totals()) == (len(results), 300)
+        assert not counters_of(each.group).store_failures
+    assert not holders(tmp_path)  # The repeats have not written their argument again.
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_removed", [False, True])
-async def test_absent_member_purges_when_it_returns(nodes: Nodes, is_removed: bool) -> None:
-    await nodes.start(*BACKENDS)
-    await nodes.store_and_delete()
-    group, peer = nodes.groups["lmdb"], peer_of(nodes.groups["sqlite"])
-    await nodes.stop("sqlite")
+async def test_absent_member_purges_when_it_returns(
+    members: Members, tmp_path: Path, is_removed: bool
+) -> None:
+    absent, present, _ = [await members.add(**on(each)) for each in BACKENDS]
+    await members.form(3)
+    await store_and_delete(members)
+    group, peer = present.group, absent.peer
+    await absent.stop()
     await group.execute(People.add())
     if is_removed:
         await group.remove(peer)
     report = await group.purge()
     assert report.outstanding == (peer.hex(),)
     assert report.pauses_commands
-    assert {each.split("/")[0] for each in holders(nodes.directory)} == {"sqlite"}
-    returned = await nodes.start("sqlite")
+    assert {each.split("/")[0] for each in holders(tmp_path)} == {absent.directory.name}
+    returned = await absent.start()
     await until(lambda: len(purger_of(replica_of(group)).state.outcomes) == 3)
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
     assert await returned.query(People.totals()) == (1, 300)
 
 
 async def test_corrupt_new_snapshot_deletes_nothing(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = await nodes.start("lmdb")
-    await nodes.store_and_delete()
-    before = nodes.snapshots("lmdb")
+    member = await members.start(**on("lmdb"))
+    group = member.group
+    await store_and_delete(members)
+    before = snapshot_files(member)
 
     def corrupt(partial: Path, path: Path) -> None:
         partial.write_bytes(partial.read_bytes()[:-1])
@@ -206,32 +210,34 @@ async def test_corrupt_new_snapshot_deletes_nothing(
 
     with monkeypatch.context() as patch:
         patch.setattr(file, "rename_synced", corrupt)
-        (member,) = (await group.purge()).members
-    assert (member.state, nodes.snapshots("lmdb")) == ("failed", before)
+        (turn,) = (await group.purge()).members
+    assert (turn.state, snapshot_files(member)) == ("failed", before)
     task = purger_of(replica_of(group))._task
     assert task is not None
     await until(task.done)  # It does not poll until its next attempt.
-    assert not (await group.inspect()).log.pruned_index
+    log = (await group.inspect()).log
+    assert log is not None
+    assert not log.pruned_index
     assert not (await group.purge()).outstanding
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", BACKENDS)
 async def test_rewrite_without_room_is_reported_and_group_serves(
-    nodes: Nodes, backend: str, monkeypatch: pytest.MonkeyPatch
+    members: Members, backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = await nodes.start(backend)
+    group = (await members.start(**on(backend))).group
     edits(FreeSpace.require_for_rewrite, "self.spare()", "-1").plant(monkeypatch)
-    (member,) = (await group.purge()).members
-    assert "StorageFull" in member.error
+    (turn,) = (await group.purge()).members
+    assert "StorageFull" in turn.error
     assert (await group.execute(People.add())).result == 1
     assert not counters_of(group).store_failures
 
 
 @pytest.mark.slow
 async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: Path) -> None:
         monkeypatch.setattr(lmdb_engine, "rename_synced", rename_synced)
@@ -239,7 +245,7 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
 
     monkeypatch.setattr(f"{Purger.__module__}._MIN_BACKOFF", 3)
     monkeypatch.setattr(lmdb_engine, "rename_synced", fail)
-    group = await nodes.start("lmdb")
+    group = (await members.start(**on("lmdb"))).group
     await group.execute(People.add())
     await group.purge()
     await until(
@@ -249,55 +255,57 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
     assert (await group.execute(People.add())).result == 2
 
 
-async def test_copies_that_may_hold_commands_are_named_and_kept(nodes: Nodes) -> None:
-    group = await nodes.start("sqlite")
-    backup = nodes.directory / "sqlite" / f"applied-{group.id.short}-00-7.backup"
-    rescued = next(nodes.directory.rglob("*.db")).with_name("mosaik-x.rescued")
+async def test_copies_that_may_hold_commands_are_named_and_kept(
+    members: Members, tmp_path: Path
+) -> None:
+    member = await members.start(**on("sqlite"))
+    backup = member.directory / f"applied-{member.group.id.short}-00-7.backup"
+    rescued = next(tmp_path.rglob("*.db")).with_name("mosaik-x.rescued")
     backup.write_text(MARK)
     rescued.mkdir()
-    (member,) = (await group.purge()).members
+    (turn,) = (await member.group.purge()).members
     for path in backup, rescued:
         assert path.exists()
-        assert any(path.name in each for each in member.leftovers)
+        assert any(path.name in each for each in turn.leftovers)
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", BACKENDS)
 async def test_purged_encrypted_store_restarts_without_another_turn(
-    nodes: Nodes, backend: str
+    members: Members, backend: str
 ) -> None:
     key = EncryptionKey.generate()
-    group = await nodes.start(backend, encryption_key=key)
-    await nodes.store_and_delete()
-    (member,) = (await group.purge()).members
-    assert (member.state, member.leftovers) == ("done", ())
-    snapshots = nodes.snapshots(backend)
-    await nodes.stop(backend)
-    group = await nodes.start(backend, encryption_key=key)
+    member = await members.start(**on(backend, network={"encryption_key": key}))
+    group = member.group
+    await store_and_delete(members)
+    (turn,) = (await group.purge()).members
+    assert (turn.state, turn.leftovers) == ("done", ())
+    snapshots = snapshot_files(member)
+    group = await member.restart()
     with pytest.raises(ResultUnavailable):
         await group.execute(People.put(MARK), idempotency_key="first")
     task = purger_of(replica_of(group))._task
     assert task is not None
     await task
-    assert nodes.snapshots(backend) == snapshots
+    assert snapshot_files(member) == snapshots
 
 
-async def test_purge_of_key_value_erases_old_revisions(nodes: Nodes) -> None:
-    group = await nodes.start("sqlite", machine=KeyValue)
+async def test_purge_of_key_value_erases_old_revisions(members: Members, tmp_path: Path) -> None:
+    group = (await members.start(**on("sqlite", machine=KeyValue))).group
     kv = KV(group)
     revision = await kv.put("ann", MARK.encode())
     await kv.put(MARK, b"")
     await kv.delete(MARK)
     await kv.put("ann", b"new")
-    assert holders(nodes.directory)
+    assert holders(tmp_path)
     assert not (await group.purge()).outstanding
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
     with pytest.raises((Rejected, Compacted), match="compacted"):
         await group.query(Range("ann", revision=revision))
     assert await kv.put("bob", b"") == revision + 4
 
 
-async def test_unfinished_backfill_is_named(nodes: Nodes) -> None:
+async def test_unfinished_backfill_is_named(members: Members) -> None:
     class Stuck(Machine, name="stuck"):
         notes: dict[str, str] = {}
 
@@ -310,18 +318,18 @@ async def test_unfinished_backfill_is_named(nodes: Nodes) -> None:
         def visit(self, key: str, note: str) -> None:
             raise ValueError
 
-    group = await nodes.start("sqlite", machine=Stuck)
+    group = (await members.start(**on("sqlite", machine=Stuck))).group
     await group.execute(Stuck.begin())
     assert "the backfill visit " in (await group.purge()).obstacles[0]
 
 
-async def test_machine_without_snapshots_is_refused(nodes: Nodes) -> None:
+async def test_machine_without_snapshots_is_refused(members: Members) -> None:
     class Plain(Counter):
         @property
         def supports_snapshots(self) -> bool:
             return False
 
-    group = await nodes.start("sqlite", machine=Plain)
+    group = (await members.start(**on("sqlite", machine=Plain))).group
     with pytest.raises(ConfigError, match="a purge replaces the log"):
         await group.purge()
 

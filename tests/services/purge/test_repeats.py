@@ -1,4 +1,7 @@
-"""A repeat is logged without its arguments, and learns how its command has ended even without a result."""
+"""A repeat is logged without its arguments, and learns how its command has ended even without a result.
+
+The tests that time a repeat against a lagging member need the deterministic simulator.
+"""
 
 import asyncio
 from collections.abc import Callable, Generator
@@ -37,12 +40,12 @@ from mosaik.state_machine.values.result_codec import (
     ResultCodec,
     UnavailableResult,
 )
-from tests.client.member import member
 from tests.coordination.cluster import Cluster, simulated
 from tests.groups.simulated_calls import deafen, start
 from tests.planting import Change, edits, returns, skips
 from tests.services.purge.people import MARK
 from tests.simulation.world.node import SimNode
+from tests.support.members import SERVING, Members, Settings
 from tests.support.probes import applier_of, port_of
 
 REFUSED = f"refused {MARK}"
@@ -136,10 +139,11 @@ def lagging(cluster: Cluster, node: SimNode) -> Generator[None]:
 @both_kinds
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
-    kind: Any, is_client: bool
+    members: Members, kind: Any, is_client: bool
 ) -> None:
-    async with member(kind()) as node, node.client(kind()) as client:
-        handle, group = client if is_client else node.group, node.group
+    member = await members.start(**SERVING | Settings(machine=kind))
+    async with member.client(kind()) as client:
+        handle, group = client if is_client else member.group, member.group
         await handle.execute(kind.add(MARK), idempotency_key="applied")
         with pytest.raises(Rejected, match=MARK):
             await handle.execute(kind.add(REFUSED), idempotency_key="rejected")
@@ -152,8 +156,9 @@ async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
             await handle.execute(kind.add(MARK), idempotency_key="rejected")
         last = await handle.execute(kind.add("next"))
         assert last.result == (2, "next")
-        assert port_of(group).core is not None
-        entries = port_of(group).core.entries(purged, last) or ()
+        core = port_of(group).core
+        assert core is not None
+        entries = core.entries(purged, last) or ()
         assert sum(each.session.op is SessionOp.REPEAT for each in entries if each.session) == 3
         assert not any(MARK.encode() in each.payload for each in entries)
 
@@ -275,7 +280,7 @@ def test_commands_behind_a_waiting_one_keep_their_order() -> None:
 
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_command_whose_key_expires_on_the_way_is_sent_again_and_applied_once(
-    is_client: bool, monkeypatch: pytest.MonkeyPatch
+    members: Members, is_client: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guesses = [True, True]
 
@@ -283,8 +288,9 @@ async def test_command_whose_key_expires_on_the_way_is_sent_again_and_applied_on
         return bool(guesses) and guesses.pop()
 
     monkeypatch.setattr(RepeatFilter, "_is_repeat", guess)
-    async with member(PlainNames()) as node, node.client(PlainNames()) as client:
-        handle: Any = client if is_client else node.group
+    member = await members.start(**SERVING | Settings(machine=PlainNames))
+    async with member.client(PlainNames()) as client:
+        handle: Any = client if is_client else member.group
         calls = [handle.execute(Add(name), idempotency_key=name) for name in "abc"]
         assert [(await each).result for each in calls] == [(1, "a"), (2, "b"), (3, "c")]
         assert not guesses
@@ -327,24 +333,26 @@ def test_session_keeps_how_the_commands_of_its_dropped_results_have_ended(
 
 @both_kinds
 async def test_rejection_that_cannot_be_read_is_still_a_rejection(
-    kind: Any, monkeypatch: pytest.MonkeyPatch
+    members: Members, kind: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def read(*_: object) -> None:
         raise CodecError("its class has changed")
 
-    async with member(kind()) as node, node.client(kind()) as client:
+    member = await members.start(**SERVING | Settings(machine=kind))
+    async with member.client(kind()) as client:
         monkeypatch.setattr(ResultCodec, "read", read)
-        for handle in (client, client, node.group):
+        for handle in (client, client, member.group):
             with pytest.raises(RejectionUnavailable):
                 await handle.execute(kind.add(REFUSED), idempotency_key="key")
 
 
 async def test_rejection_that_cannot_be_encoded_is_still_a_rejection(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     returns(ResultCodec._encode_rejection, b"").plant(monkeypatch)
-    async with member(PlainNames()) as node, node.client(PlainNames()) as client:
-        for handle in (client, client, node.group):
+    member = await members.start(**SERVING | Settings(machine=PlainNames))
+    async with member.client(PlainNames()) as client:
+        for handle in (client, client, member.group):
             with pytest.raises(RejectionUnavailable):
                 await handle.execute(Add(REFUSED), idempotency_key="key")
         with pytest.raises(BatchRejected, match="1 of 2"):

@@ -5,6 +5,7 @@ from contextlib import suppress
 from inspect import unwrap
 from itertools import combinations
 from math import inf
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -22,8 +23,9 @@ from mosaik.services.server import operations
 from mosaik.testing import MachineHarness
 from tests.planting import edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
-from tests.services.purge.nodes import Nodes
+from tests.services.purge.backends import on
 from tests.services.purge.people import MARK, holders
+from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, port_of, replica_of
 from tests.waiting import until
 
@@ -117,39 +119,40 @@ def test_backfill_keeps_deleted_bounds_with_planted_bug(monkeypatch: pytest.Monk
 
 @pytest.mark.slow
 async def test_stopped_index_build_drops_its_cursor_and_then_builds_a_whole_index(
-    nodes: Nodes,
+    members: Members, tmp_path: Path
 ) -> None:
-    group = await stop_index_build_at_mark(nodes)
+    group = await stop_index_build_at_mark(members)
     (obstacle,) = (await group.purge()).obstacles
     assert "by_login is stopped; correct the rows" in obstacle
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
     await group.execute(Accounts.put(["b", "twin"]))
     await until(lambda: not list_sweeps(replica_of(group)), 60)
-    assert machine_host_of(group).kind._runner.rows.collections["by_login"].count == 602
+    kind: Any = machine_host_of(group).kind
+    assert kind._runner.rows.collections["by_login"].count == 602
     assert (await group.purge()).is_complete
 
 
 @pytest.mark.slow
 async def test_stopped_index_build_keeps_its_cursor_with_planted_bug(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(trimming._within_rows, "replace(sweep, cursor=cursor)", "sweep").plant(monkeypatch)
-    group = await stop_index_build_at_mark(nodes)
+    group = await stop_index_build_at_mark(members)
     assert not (await group.purge()).is_complete
-    assert holders(nodes.directory)
+    assert holders(tmp_path)
 
 
-async def purge_in_task(nodes: Nodes, group: Any) -> bool:
-    await group.execute(Accounts.night_falls())
-    while (tasks := await group.tasks.list()) and not tasks[0].error:
+async def purge_in_task(member: Member) -> bool:
+    await member.group.execute(Accounts.night_falls())
+    while (tasks := await member.group.tasks.list()) and not tasks[0].error:
         await asyncio.sleep(0.05)
     return not tasks
 
 
-async def purge_as_operator(nodes: Nodes, group: Any) -> bool:
-    async with nodes.operator() as operator:
+async def purge_as_operator(member: Member) -> bool:
+    async with member.operator(timeout=60) as operator:
         await operator.status()
-        await group.execute(Accounts.expire())
+        await member.group.execute(Accounts.expire())
         return (await operator.purge()).is_complete
 
 
@@ -159,14 +162,14 @@ async def purge_as_operator(nodes: Nodes, group: Any) -> bool:
     [(purge_in_task, False), (purge_as_operator, False), (purge_in_task, True)],
 )
 async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
-    nodes: Nodes, purge: Any, has_bug: bool, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, purge: Any, has_bug: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if has_bug:
         edits(wait_for_sweeps, "clock() < deadline", "False").plant(monkeypatch)
-    group = await nodes.start("sqlite", machine=Accounts)
-    await group.execute(Accounts.fill())
-    assert await purge(nodes, group) != has_bug
-    assert has_bug or not holders(nodes.directory)
+    member = await members.start(**on("sqlite", machine=Accounts))
+    await member.group.execute(Accounts.fill())
+    assert await purge(member) != has_bug
+    assert has_bug or not holders(tmp_path)
 
 
 @pytest.mark.slow
@@ -189,8 +192,10 @@ async def test_wait_for_sweeps_is_bounded(
 
 
 @pytest.mark.slow
-async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(nodes: Nodes) -> None:
-    group = await nodes.start("sqlite", machine=Accounts)
+async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(
+    members: Members, tmp_path: Path
+) -> None:
+    group = (await members.start(**on("sqlite", machine=Accounts))).group
     await group.execute(Accounts.welcome(MARK))
     await group.execute(Accounts.remind(MARK))
     while not (await group.tasks.list(state="failed") and (await group.timers.list())[0].failures):
@@ -198,20 +203,20 @@ async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(nod
     of_task, of_timer = (await group.purge()).obstacles
     assert "`mosaik task cancel --function greet --failed`" in of_task
     assert "failing timers of erase (1)" in of_timer
-    assert holders(nodes.directory)
+    assert holders(tmp_path)
     await group.tasks.cancel(function="greet", state="failed")
     await group.timers.cancel("reminder")
     assert (await group.purge()).is_complete
-    assert not holders(nodes.directory)
+    assert not holders(tmp_path)
 
 
 @pytest.mark.slow
 async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_file(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = await nodes.start("sqlite", machine=Accounts)
-    await group.execute(Accounts.fill())
-    port = port_of(group)
+    member = await members.start(**on("sqlite", machine=Accounts))
+    await member.group.execute(Accounts.fill())
+    port = port_of(member.group)
 
     def while_closed(running: Any) -> None:
         monkeypatch.undo()
@@ -220,22 +225,23 @@ async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_fil
             patch.setattr(port, "is_reopen_planned", True)
             operations._require_quorum(running)
 
-    async with nodes.operator() as operator:
+    async with member.operator(timeout=60) as operator:
         monkeypatch.setattr(operations, "_require_quorum", while_closed)
         assert await operator.tasks.list() == []
 
 
 @pytest.mark.slow
 async def test_command_says_that_it_waits_for_a_backfill(
-    nodes: Nodes, capsys: pytest.CaptureFixture[str]
+    members: Members, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    group = await nodes.start("sqlite", machine=Accounts)
-    await group.execute(Accounts.fill())
-    pace = machine_host_of(group).kind._runner.pace
+    member = await members.start(**on("sqlite", machine=Accounts))
+    await member.group.execute(Accounts.fill())
+    kind: Any = machine_host_of(member.group).kind
+    pace = kind._runner.pace
     pace.rows = 0
-    await group.execute(Accounts.expire())
+    await member.group.execute(Accounts.expire())
     callback: Any = purge_command.callback
-    async with nodes.operator() as operator:
+    async with member.operator(timeout=60) as operator:
         purging = asyncio.create_task(unwrap(callback)(operator, False, False, True, False))
         await until(lambda: "waiting for the backfill drop" in capsys.readouterr().err, 5)
         pace.rows = inf
