@@ -16,10 +16,9 @@ from mosaik.replica.snapshots import inventory
 from mosaik.services.backup import online as online_backup
 from mosaik.services.backup.online import stream_group
 from mosaik.storage.backup.checked import check_backup
-from tests.groups.counters import close_all, join
-from tests.replica.log.store_faults import Fault, formed
+from tests.replica.log.store_faults import Fault
 from tests.replica.snapshots import harness
-from tests.support.fakes import FakeStore, World
+from tests.support.members import DISKLESS, AnyGroup, Members
 from tests.support.probes import replica_of, snapshots_of, view_of
 from tests.waiting import until
 
@@ -29,26 +28,24 @@ def last_of(path: Path) -> int:
     return max(entries[-1].index for entries in check_backup(path).readers[0].read_entries())
 
 
-async def test_backup_on_lagging_node_catches_up_first(world: World, tmp_path: Path) -> None:
-    nodes, _, groups = await formed(world)
-    lagging = next(i for i, group in enumerate(groups) if not group.is_leader)
-    writer = groups[lagging - 1]
-    world.hub.isolate(nodes[lagging].peer)
-    await asyncio.gather(*(writer.execute(Counter.Increment(1)) for _ in range(100)))
-    last = await writer.execute(Counter.Increment(1))
-    backup = asyncio.create_task(groups[lagging].backup(tmp_path / "backup"))
-    world.hub.heal()
+async def test_backup_on_lagging_node_catches_up_first(members: Members, tmp_path: Path) -> None:
+    leader, lagging, _ = await members.form(3, **DISKLESS)
+    members.world.hub.isolate(lagging.peer)
+    await asyncio.gather(*(leader.group.execute(Counter.Increment(1)) for _ in range(100)))
+    last = await leader.group.execute(Counter.Increment(1))
+    backup = asyncio.create_task(lagging.group.backup(tmp_path / "backup"))
+    members.world.hub.heal()
     await backup
     assert last_of(tmp_path / "backup") >= last
-    await close_all(groups)
 
 
 async def test_backup_includes_applied_entries_when_core_commit_index_lags(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the store is reopened, the machine keeps its state while the new core relearns commits."""
-    _, _, groups = await formed(world)
-    last = await groups[0].execute(Counter.Increment(1))
+    await members.form(3, **DISKLESS)
+    group = members[0].group
+    last = await group.execute(Counter.Increment(1))
     learn = online_backup._wait_for_catch_up
 
     async def rewind_commit_index(running: RunningGroup) -> None:
@@ -57,51 +54,48 @@ async def test_backup_includes_applied_entries_when_core_commit_index_lags(
         running.port.view = msgspec.structs.replace(running.view, applicable_index=1)
 
     monkeypatch.setattr(online_backup, "_wait_for_catch_up", rewind_commit_index)
-    await groups[0].backup(tmp_path / "backup")
+    await group.backup(tmp_path / "backup")
     assert last_of(tmp_path / "backup") >= last
-    await close_all(groups)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 async def test_backup_fails_without_reachable_leader(
-    world: World, tmp_path: Path, restarted: bool
+    members: Members, tmp_path: Path, restarted: bool
 ) -> None:
     """The node's commit index may be stale, and after a restart it has none."""
-    nodes, _, groups = await formed(world)
-    await groups[0].execute(Counter.Increment(1))
-    world.hub.isolate(nodes[0].peer)
+    await members.form(3, **DISKLESS)
+    group = members[0].group
+    await group.execute(Counter.Increment(1))
+    members.world.hub.isolate(members[0].peer)
     if restarted:
-        replica_of(groups[0])._on_storage_error(StoragePoisoned("planted by the test"))
-        await until(lambda: view_of(groups[0]) is None)
-        await until(lambda: view_of(groups[0]) is not None)
+        replica_of(group)._on_storage_error(StoragePoisoned("planted by the test"))
+        await until(lambda: view_of(group) is None)
+        await until(lambda: view_of(group) is not None)
     with pytest.raises(StorageUnavailable, match="did not catch up"):
-        await groups[0].backup(tmp_path / "backup")
+        await group.backup(tmp_path / "backup")
     assert not (tmp_path / "backup").exists()
-    world.hub.heal()
-    await close_all(groups)
+    members.world.hub.heal()
 
 
 @pytest.mark.slow
 async def test_backup_fails_on_leader_without_commit_in_its_term(
-    world: World, tmp_path: Path
+    members: Members, tmp_path: Path
 ) -> None:
     """A sole voter leads at once after a restart, but a full disk blocks its term's first entry."""
-    store = FakeStore()
-    group = join(await world.node(), store)
-    await group.when().online()
+    member = await members.start(**DISKLESS)
+    group = member.group
     await group.execute(Counter.Increment(1))
-    full = Fault(store, StorageFull, times=10_000)
+    full = Fault(member.storage, StorageFull, times=10_000)
     replica_of(group)._on_storage_error(StoragePoisoned("planted by the test"))
     await full.hit.wait()
     with pytest.raises(StorageUnavailable, match="did not catch up"):
         await group.backup(tmp_path / "backup")
     full.left = 0
     await group.backup(tmp_path / "backup")
-    await group.close()
 
 
-async def advance(group: harness.AnyGroup, snapshots: int) -> None:
+async def advance(group: AnyGroup, snapshots: int) -> None:
     for _ in range(snapshots):
         await group.execute_many([harness.ONE] * 10)
         await group.snapshot()

@@ -61,11 +61,11 @@ async def roll_back(members: Members, bucket: Path, voters: int = 1) -> Member:
     """Return the stopped members to disk images with the value 1, beside a backup with 21."""
     await members.form(voters, backup=bucket.as_uri())
     await members[0].group.execute(ONE)
-    await asyncio.gather(*(each.stop() for each in members))
+    await members.stop()
     images = [shutil.copytree(each.directory, f"{each.directory}.image") for each in members]
     await asyncio.gather(*(each.start() for each in members))
     await members[0].group.execute_many([ONE] * 20)
-    await asyncio.gather(*(each.stop() for each in members))
+    await members.stop()
     for member, image in zip(members, images, strict=True):
         shutil.rmtree(member.directory)
         shutil.move(image, member.directory)
@@ -152,8 +152,8 @@ async def test_members_restart_and_join_without_the_directory_and_report_it(
     await first.stop()
     mount = unmount(bucket)
     await first.start()
-    joined = await (await members.add()).start()
-    assert (await joined.execute(ONE)).result == 2
+    joined = await members.start()
+    assert (await joined.group.execute(ONE)).result == 2
     await until(lambda: all("backup_failing" in codes(each) for each in members))
     mount()
     await until(lambda: not any("backup_failing" in codes(each) for each in members))
@@ -186,8 +186,8 @@ async def test_sole_voter_behind_its_backup_serves_with_another_url(
     assert "set [backup] url to another location" in await refusal_of(member)
     await member.stop()
     (tmp_path / "other").mkdir()
-    member.settings["backup"] = (tmp_path / "other").as_uri()
-    assert await (await member.start()).query(Counter.Value()) == 1
+    group = await member.start(backup=(tmp_path / "other").as_uri())
+    assert await group.query(Counter.Value()) == 1
 
 
 @pytest.mark.parametrize(
@@ -250,5 +250,5 @@ async def test_problems_of_the_backup_hold_up_neither_a_restart_nor_a_transfer(
         assert report.online
         assert _find_obstacle(report, 3, 0) is None
     assert _is_ready(describe_to_peer(replica_of(follower.group)), 0)
-    await leader.group.transfer_leadership(follower.node.peer)
+    await leader.group.transfer_leadership(follower.peer)
     await until(lambda: follower.group.is_leader)

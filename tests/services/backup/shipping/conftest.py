@@ -1,13 +1,13 @@
-from collections.abc import AsyncIterator
-
 import pytest
-import pytest_asyncio
 
-from tests.services.backup.shipping.members import Members
+from tests.services.backup.shipping.remote import SHIPPING, Remote
+from tests.support.members import Members
 
 
-@pytest_asyncio.fixture
-async def members(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
-    started = Members(monkeypatch)
-    yield started
-    await started.world.close()
+@pytest.fixture
+def remote(members: Members, monkeypatch: pytest.MonkeyPatch) -> Remote:
+    """The bucket to which all members of the test ship."""
+    remote = Remote()
+    monkeypatch.setattr("mosaik.services.backup.bucket.bucket.open_bucket", remote.open)
+    members.defaults.update(SHIPPING)
+    return remote

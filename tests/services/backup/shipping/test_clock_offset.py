@@ -12,21 +12,27 @@ from mosaik.errors import NotRetained
 from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.server.operations import GetStatus
 from mosaik.services.status.build import describe_to_peer
-from tests.services.backup.shipping.members import Members, add
+from tests.services.backup.shipping.remote import Remote, add, link_of, ship_first_base
+from tests.support.members import Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
 
 @pytest.mark.parametrize(("seconds", "words"), [(7200, "s ahead of"), (-7200, "s behind")])
 async def test_offset_is_reported_and_recorded(
-    members: Members, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, seconds: int, words: str
+    members: Members,
+    remote: Remote,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    seconds: int,
+    words: str,
 ) -> None:
-    (group,) = await members.start()
+    (group,) = await ship_first_base(members, remote)
     assert not (await group.inspect()).problems
-    clock, bucket = time.time_ns, Bucket(members.links[group])
+    clock, bucket = time.time_ns, Bucket(link_of(group))
     with monkeypatch.context() as patch:
         patch.setattr(time, "time_ns", lambda: clock() - seconds * 10**9)
-        await members.shipped(last := await add(group))
+        await remote.shipped(last := await add(group))
         report = await GetStatus(knows_notices=True).run(replica_of(group))
         assert [(it.code, words in it.message) for it in report.problems] == [
             ("log_time_offset", True)
@@ -35,10 +41,10 @@ async def test_offset_is_reported_and_recorded(
         # Neither an operator nor a member of 0.13 would know the code.
         assert (await GetStatus().run(replica_of(group))).problems == ()
         assert describe_to_peer(replica_of(group)).problems == ()
-        offsets = [await bucket.read_clock_offset(members.coverage().runs[-1])]
-        members.objects.clear()
-        await until(members.stored)
-        offsets.append(await bucket.read_clock_offset(members.coverage().bases[-1]))
+        offsets = [await bucket.read_clock_offset(remote.coverage().runs[-1])]
+        remote.objects.clear()
+        await until(remote.stored)
+        offsets.append(await bucket.read_clock_offset(remote.coverage().bases[-1]))
         assert offsets == pytest.approx([1000 * seconds] * 2, rel=0.01)
         await group.backup(path := tmp_path / "file.backup")
 

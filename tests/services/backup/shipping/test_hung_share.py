@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from mosaik import GroupKey, Network
 from mosaik._util.threads import LastingExecutor
 from mosaik.machines import Counter
 from mosaik.services.backup.shipping import shipper
 from mosaik.storage.snapshots import file
 from tests.planting import edits
 from tests.support.fakes import fast
+from tests.support.members import Members
 from tests.waiting import until
 
 
@@ -45,7 +45,11 @@ class Share(LastingExecutor):
 
 
 async def close_in_an_upload(
-    directory: Path, monkeypatch: pytest.MonkeyPatch, function: str, timeout: float
+    members: Members,
+    directory: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    function: str,
+    timeout: float,
 ) -> None:
     share = Share(function)
     monkeypatch.setattr(file, "io_executor", share.executor)
@@ -54,13 +58,16 @@ async def close_in_an_upload(
     monkeypatch.setattr(shipper, "_FLUSH_TIMEOUT", 0.05)
     before = asyncio.all_tasks()
     try:
-        async with Network("share") as network:
-            builder = network.groups().with_key(GroupKey.generate()).with_backup(directory.as_uri())
-            builder = builder.with_consensus_config(fast(bootstrap_expect=1))
-            async with builder.with_state_machine(Counter()).join() as group:
-                await group.when().online()
-                await group.execute(Counter.Increment(1))
-                await until(lambda: share.is_hung)
+        member = await members.start(
+            network={},
+            directory=None,
+            storage=None,
+            consensus=fast(bootstrap_expect=1),
+            steps=lambda builder: builder.with_backup(directory.as_uri()),
+        )
+        await member.group.execute(Counter.Increment(1))
+        await until(lambda: share.is_hung)
+        await member.stop()
         if left := asyncio.all_tasks() - before:
             _, left = await asyncio.wait(left, timeout=timeout)
         assert not left, "a task waits for the share"
@@ -73,16 +80,16 @@ async def close_in_an_upload(
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("function", ["method write", "method flush", "method close"])
 async def test_closed_node_leaves_no_task_that_waits_for_a_hung_share(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, function: str
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:
-    await close_in_an_upload(tmp_path, monkeypatch, function, timeout=20)
+    await close_in_an_upload(members, tmp_path, monkeypatch, function, timeout=20)
 
 
 @pytest.mark.real_time
 @pytest.mark.slow
 async def test_task_stays_if_a_cancelled_upload_waits_for_its_cleanup(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(file.FileSnapshotStore._finish, "self.cancel_wait is None", "True").plant(monkeypatch)
     with pytest.raises(AssertionError, match="waits for the share"):
-        await close_in_an_upload(tmp_path, monkeypatch, "method write", timeout=0.5)
+        await close_in_an_upload(members, tmp_path, monkeypatch, "method write", timeout=0.5)

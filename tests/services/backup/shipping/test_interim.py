@@ -17,14 +17,16 @@ from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
 from tests.planting import edits
-from tests.services.backup.shipping.members import (
+from tests.services.backup.shipping.remote import (
     INTERVAL,
-    AnyGroup,
-    Members,
+    Remote,
     add,
+    link_of,
     problems,
+    ship_first_base,
     snapshot_all,
 )
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
@@ -128,8 +130,9 @@ class Note(Machine, name="note"):
         self.text = "a" * length
 
 
+@pytest.mark.usefixtures("remote")
 async def test_plain_interval_of_a_machine_is_the_size_of_its_state(members: Members) -> None:
-    group = await members.join(machine=Note)
+    group = (await members.join(machine=Note)).group
     await group.execute(Note.write(100_000))
     await group.snapshot()
     shipper = shipper_of(replica_of(group))
@@ -153,59 +156,63 @@ async def take_snapshot(group: AnyGroup) -> int:
 
 
 @pytest.mark.usefixtures("eager")
-async def test_leader_replaces_its_interim_base_and_keeps_every_entry(members: Members) -> None:
+async def test_leader_replaces_its_interim_base_and_keeps_every_entry(
+    members: Members, remote: Remote
+) -> None:
     async def replaced_by(index: int) -> None:
-        await until(lambda: [it.after for it in members.coverage().bases] == [0, index])
+        await until(lambda: [it.after for it in remote.coverage().bases] == [0, index])
 
-    (group,) = await members.start()
+    (group,) = await ship_first_base(members, remote)
     for _ in range(3):
         await replaced_by(await take_snapshot(group))
-    await members.shipped(last := await add(group))
-    assert await members.read() == [*range(1, last + 1)]
+    await remote.shipped(last := await add(group))
+    assert await remote.read() == [*range(1, last + 1)]
 
 
 @pytest.mark.usefixtures("eager")
-async def test_interim_base_has_no_entries_and_claims_none(members: Members) -> None:
-    (group,) = await members.start()
-    members.set_down(is_down=True)
+async def test_interim_base_has_no_entries_and_claims_none(
+    members: Members, remote: Remote
+) -> None:
+    (group,) = await ship_first_base(members, remote)
+    remote.set_down(is_down=True)
     index = await take_snapshot(group)
     await leave_time(2)
-    members.set_down(is_down=False)
-    await until(lambda: members.coverage().bases[-1].last == index)
-    origin = await Bucket(members.links[group]).read_origin(members.coverage().bases[-1])
+    remote.set_down(is_down=False)
+    await until(lambda: remote.coverage().bases[-1].last == index)
+    origin = await Bucket(link_of(group)).read_origin(remote.coverage().bases[-1])
     assert origin.current_ms < 1000 * (time.time() - 1.9)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 async def test_interim_bases_do_not_pile_up_while_deletions_fail(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (group,) = await members.start()
-    delete = members.links[group].delete
+    (group,) = await ship_first_base(members, remote)
+    delete = link_of(group).delete
 
     async def refuse(name: str) -> None:
         if name.endswith(".base"):  # A failed merge would end the upkeep sooner.
             raise SnapshotUnavailable("access is denied")
         await delete(name)
 
-    monkeypatch.setattr(members.links[group], "delete", refuse)
+    monkeypatch.setattr(link_of(group), "delete", refuse)
     for _ in range(5):
         await take_snapshot(group)
         await leave_time(40 * INTERVAL)
-    assert len(members.coverage().bases) == 3, "bases have piled up"
+    assert len(remote.coverage().bases) == 3, "bases have piled up"
     assert problems(group) == {"backup_failing"}
-    await members.shipped(await add(group))
+    await remote.shipped(await add(group))
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 async def test_shipping_despite_a_failed_deletion_piles_up_bases(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     deletion = "await bucket.delete(plan.superseded)"
     edits(Upkeep._tidy, deletion, f"with suppress(SnapshotUnavailable): {deletion}").plant(
         monkeypatch
     )
     with pytest.raises(AssertionError, match="piled up"):
-        await test_interim_bases_do_not_pile_up_while_deletions_fail(members, monkeypatch)
+        await test_interim_bases_do_not_pile_up_while_deletions_fail(members, remote, monkeypatch)

@@ -3,13 +3,14 @@
 from mosaik.cli.cluster import purge, status
 from mosaik.monitoring.metrics import _backup_gauges
 from mosaik.services.backup.service import shipper_of
-from tests.services.backup.shipping.members import URL, Members
+from tests.services.backup.shipping.remote import URL, Remote, ship_first_base
+from tests.support.members import Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
 
-async def test_status_and_metrics_show_the_recovery_point(members: Members) -> None:
-    (group,) = await members.start()
+async def test_status_and_metrics_show_the_recovery_point(members: Members, remote: Remote) -> None:
+    (group,) = await ship_first_base(members, remote)
     shipper = shipper_of(replica_of(group))
     assert shipper is not None
     await until(lambda: shipper.report().recovery_index)
@@ -22,8 +23,10 @@ async def test_status_and_metrics_show_the_recovery_point(members: Members) -> N
     assert values["mosaik_backup_lag_seconds"] == 0
 
 
-async def test_purge_says_whether_erased_values_stay_in_the_backup(members: Members) -> None:
-    (group,) = await members.start()
+async def test_purge_says_whether_erased_values_stay_in_the_backup(
+    members: Members, remote: Remote
+) -> None:
+    (group,) = await ship_first_base(members, remote)
     assert f"{URL} holds erased values until 20" in "\n".join(purge._format(await group.purge()))
     report = await group.purge(backups=True)
     assert f"{URL} holds none of the erased values" in "\n".join(purge._format(report))

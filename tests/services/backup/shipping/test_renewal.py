@@ -7,14 +7,23 @@ import pytest
 from mosaik.errors import SnapshotUnavailable
 from mosaik.services.backup.shipping.schedule import find_expired
 from tests.planting import edits
-from tests.services.backup.shipping.members import Members, add, problems, snapshot_all
+from tests.services.backup.shipping.remote import (
+    Remote,
+    add,
+    link_of,
+    problems,
+    ship_first_base,
+    shipping,
+    snapshot_all,
+)
+from tests.support.members import Members
 from tests.support.probes import snapshots_of
 from tests.waiting import leave_time, until
 
 
-async def stay_idle(members: Members, monkeypatch: pytest.MonkeyPatch) -> None:
-    (group,) = await members.start(retention=2)
-    link, (name,) = members.links[group], members.objects
+async def stay_idle(members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=2))
+    link, (name,) = link_of(group), remote.objects
     deleted: list[str] = []
 
     async def delete(name: str) -> None:
@@ -28,26 +37,26 @@ async def stay_idle(members: Members, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_idle_group_renews_its_base_under_one_name_once_per_retention(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await stay_idle(members, monkeypatch)
+    await stay_idle(members, remote, monkeypatch)
 
 
 @pytest.mark.slow
 async def test_expiry_of_every_base_of_a_snapshot_deletes_the_renewed_one(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(find_expired, "it.last < base.last", "it.last <= base.last").plant(monkeypatch)
     with pytest.raises(AssertionError, match="only base"):
-        await stay_idle(members, monkeypatch)
+        await stay_idle(members, remote, monkeypatch)
 
 
 @pytest.mark.slow
 async def test_archived_base_is_replaced_by_one_with_the_later_entries(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (group,) = await members.start(retention=1)
-    link, (archived,) = members.links[group], members.objects
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
+    link, (archived,) = link_of(group), remote.objects
     get = link.get
 
     def refuse(name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
@@ -57,15 +66,15 @@ async def test_archived_base_is_replaced_by_one_with_the_later_entries(
 
     monkeypatch.setattr(link, "get", refuse)
     last = await add(group)
-    await until(lambda: [each.last for each in members.coverage().bases] == [last])
-    assert await members.read() == [*range(1, last + 1)]
+    await until(lambda: [each.last for each in remote.coverage().bases] == [last])
+    assert await remote.read() == [*range(1, last + 1)]
 
 
 async def test_prune_during_the_upload_of_a_base_is_not_called_corruption(
-    members: Members, caplog: pytest.LogCaptureFixture
+    members: Members, remote: Remote, caplog: pytest.LogCaptureFixture
 ) -> None:
-    group = await members.join()
-    link = members.links[group]
+    group = (await members.join()).group
+    link = link_of(group)
     link.may_put.clear()
     await group.when().online()
     last = await add(group)
@@ -73,22 +82,24 @@ async def test_prune_during_the_upload_of_a_base_is_not_called_corruption(
     await group.snapshot()
     assert await snapshots_of(group).prune_to_recorded(force=True)
     link.may_put.set()
-    await members.shipped(last)
+    await remote.shipped(last)
     assert "was pruned before it could be shipped" in caplog.text
 
 
 @pytest.mark.slow
-async def test_renewal_that_fails_is_a_problem(members: Members) -> None:
-    (group,) = await members.start(retention=1)
-    members.links[group].is_read_only = True
+async def test_renewal_that_fails_is_a_problem(members: Members, remote: Remote) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
+    link_of(group).is_read_only = True
     await until(lambda: problems(group) == {"backup_failing"})
 
 
 @pytest.mark.slow
-async def test_member_with_an_older_snapshot_takes_one_to_renew_the_base(members: Members) -> None:
-    leader, follower = await members.start(2, retention=1)
+async def test_member_with_an_older_snapshot_takes_one_to_renew_the_base(
+    members: Members, remote: Remote
+) -> None:
+    leader, follower = await ship_first_base(members, remote, 2, steps=shipping(retention=1))
     await snapshot_all([leader], index := await add(leader))
-    await until(lambda: members.coverage().bases[-1].after == index)
-    members.links[leader].is_down = True
-    await members.shipped(last := await add(follower))
-    await until(lambda: members.coverage().bases[-1].after == last)
+    await until(lambda: remote.coverage().bases[-1].after == index)
+    link_of(leader).is_down = True
+    await remote.shipped(last := await add(follower))
+    await until(lambda: remote.coverage().bases[-1].after == last)

@@ -3,24 +3,24 @@
 import pytest
 
 from mosaik import GroupKey
-from tests.services.backup.shipping.members import INTERVAL, Link, Members, add
+from tests.services.backup.shipping.remote import INTERVAL, Link, Remote, add
+from tests.support.members import Members
 from tests.waiting import leave_time
 
 
 async def test_groups_that_started_apart_share_their_listings(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await members.world.node()
     for _ in range(4):
-        group = await members.join(node=node, key=GroupKey.generate())
-        await group.when().online()
-        await add(group)
+        member = await members.start(host=node, key=GroupKey.generate())
+        await add(member.group)
     await leave_time(24 * INTERVAL)
     listings: list[Link] = []
 
     async def names(link: Link, prefix: str) -> list[str]:
         listings.append(link)
-        return [*members.objects]
+        return [*remote.objects]
 
     monkeypatch.setattr(Link, "names", names)
     periods = 4

@@ -12,16 +12,24 @@ from mosaik.services.purge import backups
 from mosaik.services.purge.progress import report_purge
 from mosaik.services.status.build import describe_to_peer
 from tests.planting import edits
-from tests.services.backup.shipping.members import INTERVAL, AnyGroup, Members, add, problems
+from tests.services.backup.shipping.remote import (
+    INTERVAL,
+    Remote,
+    add,
+    link_of,
+    problems,
+    ship_first_base,
+)
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import mesh_of, replica_of
 from tests.waiting import leave_time, until
 
 
 async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
-    members: Members,
+    members: Members, remote: Remote
 ) -> None:
-    leader, stray, _ = await members.start(3)
-    members.links[stray]._objects = dict(members.objects)
+    leader, stray, _ = await ship_first_base(members, remote, 3)
+    link_of(stray)._objects = dict(remote.objects)
     await add(leader)
     await until(lambda: problems(stray) == {"backup_split"})
     for group, code in (stray, "backup_split"), (leader, "member_backup_problem"):
@@ -31,7 +39,7 @@ async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
     assert describe_to_peer(replica_of(stray)).problems == (), (
         "0.13 would call the member unhealthy"
     )
-    members.links[stray]._objects = members.objects
+    link_of(stray)._objects = remote.objects
     await add(leader)
     await until(lambda: not problems(stray))
 
@@ -39,17 +47,17 @@ async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["leader is cut off", "bucket is emptied"])
 async def test_follower_that_ships_to_the_common_bucket_reports_no_split(
-    members: Members, fault: str
+    members: Members, remote: Remote, fault: str
 ) -> None:
-    leader, follower = await members.start(2)
-    await members.shipped(last := await add(leader))
+    leader, follower = await ship_first_base(members, remote, 2)
+    await remote.shipped(last := await add(leader))
     await until(
         lambda: (it := describe_to_peer(replica_of(follower)).backup) and it.last_index >= last
     )
-    members.links[leader].is_down = True
+    link_of(leader).is_down = True
     if fault == "bucket is emptied":
-        members.objects.clear()
-    await members.shipped(await add(leader))
+        remote.objects.clear()
+    await remote.shipped(await add(leader))
     assert "backup_split" not in problems(follower)
 
 
@@ -57,12 +65,14 @@ def has_erased(group: AnyGroup) -> bool:
     return bool(describe_backup(replica_of(group)).erased_index)
 
 
-async def purge_beside_a_stray_copy(members: Members, *, is_reachable: bool) -> None:
-    leader, stray, other = await members.start(3)
-    link = members.links[stray]
+async def purge_beside_a_stray_copy(
+    members: Members, remote: Remote, *, is_reachable: bool
+) -> None:
+    leader, stray, other = await ship_first_base(members, remote, 3)
+    link = link_of(stray)
     link._objects, link.is_read_only = {}, True
     await leave_time(24 * INTERVAL)  # Its last listing is then empty.
-    link._objects, link.is_down = dict(members.objects), not is_reachable
+    link._objects, link.is_down = dict(remote.objects), not is_reachable
     await leader.purge(backups=True)
     if stray.is_leader:
         await stray.transfer_leadership()
@@ -76,9 +86,9 @@ async def purge_beside_a_stray_copy(members: Members, *, is_reachable: bool) -> 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("is_reachable", [True, False])
 async def test_purge_is_incomplete_while_another_member_may_see_older_objects(
-    members: Members, is_reachable: bool
+    members: Members, remote: Remote, is_reachable: bool
 ) -> None:
-    await purge_beside_a_stray_copy(members, is_reachable=is_reachable)
+    await purge_beside_a_stray_copy(members, remote, is_reachable=is_reachable)
 
 
 @pytest.mark.slow
@@ -92,16 +102,23 @@ async def test_purge_is_incomplete_while_another_member_may_see_older_objects(
     ids=["older objects", "stale listing", "other members"],
 )
 async def test_purge_without_a_check_overlooks_a_copy(
-    members: Members, monkeypatch: pytest.MonkeyPatch, function: Any, check: str, is_reachable: bool
+    members: Members,
+    remote: Remote,
+    monkeypatch: pytest.MonkeyPatch,
+    function: Any,
+    check: str,
+    is_reachable: bool,
 ) -> None:
     edits(function, check, "False").plant(monkeypatch)
     with pytest.raises(AssertionError, match="overlooked"):
-        await purge_beside_a_stray_copy(members, is_reachable=is_reachable)
+        await purge_beside_a_stray_copy(members, remote, is_reachable=is_reachable)
 
 
 @pytest.mark.slow
-async def test_purge_names_a_member_that_cannot_confirm_the_deletion(members: Members) -> None:
-    leader, old, _ = await members.start(3)
+async def test_purge_names_a_member_that_cannot_confirm_the_deletion(
+    members: Members, remote: Remote
+) -> None:
+    leader, old, _ = await ship_first_base(members, remote, 3)
     assert (await leader.purge(backups=True)).is_complete
     mesh_of(old).statuses.describe = lambda: replace(describe_to_peer(replica_of(old)), backup=None)
     (obstacle,) = (await report_purge(replica_of(leader))).obstacles

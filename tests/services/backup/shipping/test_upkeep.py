@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import ConfigError, Network
+from mosaik import ConfigError
 from mosaik.config import BackupSection
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId, SnapshotRef
@@ -16,15 +16,19 @@ from mosaik.services.backup.shipping.schedule import LogFacts, Schedule, find_ex
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.upkeep import Upkeep
 from tests.planting import edits
-from tests.services.backup.shipping.members import (
+from tests.services.backup.shipping.remote import (
     INTERVAL,
-    Members,
+    Remote,
     add,
+    link_of,
     problems,
     pruned,
+    ship_first_base,
+    shipping,
     snapshot_all,
 )
-from tests.support.fakes import FAST, KEY
+from tests.support.fakes import FAST
+from tests.support.members import Members
 from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
@@ -129,167 +133,185 @@ class WithoutSnapshots(Counter):
 
 @pytest.mark.slow
 async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
-    members: Members,
+    members: Members, remote: Remote
 ) -> None:
-    (group,) = await members.start(machine=WithoutSnapshots, retention=4)
+    (group,) = await ship_first_base(
+        members, remote, machine=WithoutSnapshots, steps=shipping(retention=4)
+    )
     assert not replica_of(group).machine.supports_snapshots
     for _ in range(5):
-        await members.shipped(await add(group))
-    await members.shipped(last := await add(group))
+        await remote.shipped(await add(group))
+    await remote.shipped(last := await add(group))
     await leave_time(5)
-    assert len(members.objects) <= 3
-    assert await members.read() == [*range(1, last + 1)]
+    assert len(remote.objects) <= 3
+    assert await remote.read() == [*range(1, last + 1)]
 
 
-async def outlast_the_retention(members: Members) -> None:
-    (group,) = await members.start(retention=1)
+async def outlast_the_retention(members: Members, remote: Remote) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
     await snapshot_all([group], index := await add(group))
-    await members.shipped(last := await add(group))
-    await until(lambda: members.coverage().bases[-1].after == index)
-    link = members.links[group]
+    await remote.shipped(last := await add(group))
+    await until(lambda: remote.coverage().bases[-1].after == index)
+    link = link_of(group)
     link.slow_kind = ".base"
     link.may_put.clear()  # The node cannot replace a base that it deletes.
     await leave_time(4)
-    assert await members.read() == [*range(index + 1, last + 1)]
+    assert await remote.read() == [*range(index + 1, last + 1)]
 
 
-async def test_retention_deletes_older_bases_but_never_the_last(members: Members) -> None:
-    await outlast_the_retention(members)
+async def test_retention_deletes_older_bases_but_never_the_last(
+    members: Members, remote: Remote
+) -> None:
+    await outlast_the_retention(members, remote)
 
 
 @pytest.mark.slow
 async def test_expiry_by_age_alone_loses_the_only_base(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wrong = "listing.objects if each.end_ms <= cutoff_ms"
     edits(find_expired, "listing.before(base.after) if each.last <= base.last", wrong).plant(
         monkeypatch
     )
     with pytest.raises(AssertionError, match="no base is left"):
-        await outlast_the_retention(members)
+        await outlast_the_retention(members, remote)
 
 
-async def expire_with_a_corrupt_base(members: Members) -> None:
-    (group,) = await members.start(retention=2)
+async def expire_with_a_corrupt_base(members: Members, remote: Remote) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=2))
     await snapshot_all([group], index := await add(group))
-    await until(lambda: len(members.coverage().bases) == 2)
+    await until(lambda: len(remote.coverage().bases) == 2)
     await leave_time(4 * INTERVAL)  # The base is read back once, and rots later.
-    members.links[group].may_put.clear()
-    members.objects[members.coverage().bases[1].name] = [b"rot"]
+    link_of(group).may_put.clear()
+    remote.objects[remote.coverage().bases[1].name] = [b"rot"]
     await leave_time(4)
-    assert members.coverage().bases[0].after == 0, "the only intact base was deleted"
+    assert remote.coverage().bases[0].after == 0, "the only intact base was deleted"
     assert "backup_corrupt" in problems(group)
-    members.links[group].may_put.set()
-    await until(lambda: members.coverage().bases[0].after == index)
-    await members.read()
+    link_of(group).may_put.set()
+    await until(lambda: remote.coverage().bases[0].after == index)
+    await remote.read()
 
 
 @pytest.mark.slow
-async def test_expiry_reads_the_base_back_and_replaces_a_corrupt_one(members: Members) -> None:
-    await expire_with_a_corrupt_base(members)
+async def test_expiry_reads_the_base_back_and_replaces_a_corrupt_one(
+    members: Members, remote: Remote
+) -> None:
+    await expire_with_a_corrupt_base(members, remote)
 
 
 @pytest.mark.slow
 async def test_expiry_without_reading_back_loses_the_only_intact_base(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(Upkeep._tidy, "[plan.expiry.base]", "[]").plant(monkeypatch)
     with pytest.raises(AssertionError, match="only intact base"):
-        await expire_with_a_corrupt_base(members)
+        await expire_with_a_corrupt_base(members, remote)
 
 
 @pytest.mark.slow
-async def test_corrupt_run_is_reported_and_its_entries_are_shipped_again(members: Members) -> None:
-    (group,) = await members.start(retention=8)
-    await members.shipped(await add(group))
-    name = members.coverage().runs[-1].name
-    members.objects[name] = [b"rot"]
-    await members.shipped(last := await add(group))
+async def test_corrupt_run_is_reported_and_its_entries_are_shipped_again(
+    members: Members, remote: Remote
+) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=8))
+    await remote.shipped(await add(group))
+    name = remote.coverage().runs[-1].name
+    remote.objects[name] = [b"rot"]
+    await remote.shipped(last := await add(group))
     await until(lambda: "backup_corrupt" in problems(group))
     assert any(name in each.message for each in (await group.inspect()).problems)
-    del members.objects[name]
+    del remote.objects[name]
     await until(lambda: not problems(group))
-    await members.shipped(last)
-    assert await members.read() == [*range(1, last + 1)]
+    await remote.shipped(last)
+    assert await remote.read() == [*range(1, last + 1)]
 
 
-async def test_slow_base_delays_no_run_and_holds_its_entries(members: Members) -> None:
-    (group,) = await members.start(retention=1)
-    link = members.links[group]
+async def test_slow_base_delays_no_run_and_holds_its_entries(
+    members: Members, remote: Remote
+) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
+    link = link_of(group)
     link.slow_kind = ".base"
     link.may_put.clear()
     await snapshot_all([group], index := await add(group))
     await until(lambda: sum(each.endswith(".base") for each in link.puts) == 2)
-    await members.shipped(last := await add(group))
+    await remote.shipped(last := await add(group))
     await snapshot_all([group], last)
     assert pruned(group) <= index
     link.may_put.set()
 
 
 @pytest.mark.slow
-async def test_follower_does_the_upkeep_that_the_leader_leaves_undone(members: Members) -> None:
-    groups = await members.start(3, retention=1)
-    members.links[groups[0]].is_down = True
+async def test_follower_does_the_upkeep_that_the_leader_leaves_undone(
+    members: Members, remote: Remote
+) -> None:
+    groups = await ship_first_base(members, remote, 3, steps=shipping(retention=1))
+    link_of(groups[0]).is_down = True
     await snapshot_all(groups, index := await add(groups[0]))
-    await until(lambda: members.coverage().bases[0].after >= index)
+    await until(lambda: remote.coverage().bases[0].after >= index)
 
 
 @pytest.mark.slow
-async def test_purge_forces_a_base_and_says_when_the_older_objects_expire(members: Members) -> None:
-    groups = await members.start(3)
+async def test_purge_forces_a_base_and_says_when_the_older_objects_expire(
+    members: Members, remote: Remote
+) -> None:
+    groups = await ship_first_base(members, remote, 3)
     last = await add(groups[0])
     report = await groups[1].purge()
     assert not report.outstanding
-    await until(lambda: members.coverage().bases[-1].after >= report.index)
+    await until(lambda: remote.coverage().bases[-1].after >= report.index)
     assert report.backup is not None
     assert report.backup.state == "retained"
-    expected = members.coverage().bases[-1].start_ms / 1000 + DEFAULTS.retention
+    expected = remote.coverage().bases[-1].start_ms / 1000 + DEFAULTS.retention
     assert report.backup.erased_at == pytest.approx(expected, abs=60)
-    assert (await members.read())[:last] == [*range(1, last + 1)]
+    assert (await remote.read())[:last] == [*range(1, last + 1)]
 
 
-async def test_purge_of_the_backups_returns_once_nothing_older_is_left(members: Members) -> None:
-    groups = await members.start(3)
+async def test_purge_of_the_backups_returns_once_nothing_older_is_left(
+    members: Members, remote: Remote
+) -> None:
+    groups = await ship_first_base(members, remote, 3)
     await add(groups[0])
     report = await groups[1].purge(backups=True)
     assert report.backup is not None
     assert report.backup.state == "done"
-    assert min(each.after for each in members.stored()) >= report.index
-    await members.shipped(last := await add(groups[0]))
-    assert (await members.read())[-1] >= last
+    assert min(each.after for each in remote.stored()) >= report.index
+    await remote.shipped(last := await add(groups[0]))
+    assert (await remote.read())[-1] >= last
 
 
 async def test_purge_during_an_outage_drops_the_hold_and_erases_the_backup_later(
-    members: Members,
+    members: Members, remote: Remote
 ) -> None:
-    (group,) = await members.start()
-    members.set_down(is_down=True)
+    (group,) = await ship_first_base(members, remote)
+    remote.set_down(is_down=True)
     await add(group)
     await until(lambda: problems(group))
     report = await group.purge(backups=True)
     assert not report.outstanding
     assert report.backup is not None
     assert (report.backup.state, report.backup.error) == ("failed", "backup_failing")
-    members.set_down(is_down=False)
-    await until(lambda: members.stored()[0].after >= report.index)
-    await members.read()
+    remote.set_down(is_down=False)
+    await until(lambda: remote.stored()[0].after >= report.index)
+    await remote.read()
 
 
 @pytest.mark.slow
 async def test_purge_fails_during_an_outage_if_the_hold_stays(
-    members: Members, monkeypatch: pytest.MonkeyPatch
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(Shipper.release, "released_index = index", "released_index = 0").plant(monkeypatch)
-    (group,) = await members.start()
-    members.set_down(is_down=True)
+    (group,) = await ship_first_base(members, remote)
+    remote.set_down(is_down=True)
     await add(group)
     assert (await group.purge()).outstanding
 
 
 @pytest.mark.slow
-async def test_purge_interrupts_the_upload_of_an_older_base(members: Members) -> None:
-    (group,) = await members.start(retention=1)
-    link = members.links[group]
+async def test_purge_interrupts_the_upload_of_an_older_base(
+    members: Members, remote: Remote
+) -> None:
+    (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
+    link = link_of(group)
     link.slow_kind = ".base"
     link.may_put.clear()
     await snapshot_all([group], await add(group))
@@ -297,13 +319,10 @@ async def test_purge_interrupts_the_upload_of_an_older_base(members: Members) ->
     assert not (await group.purge()).outstanding
 
 
-async def test_purge_of_the_backups_is_refused_without_a_backup() -> None:
-    async with Network("test") as network:
-        stage = network.groups().with_key(KEY).with_consensus_config(FAST)
-        async with stage.with_state_machine(Counter()).join() as group:
-            await group.when().online()
-            with pytest.raises(ConfigError, match=r"no \[backup\] url"):
-                await group.purge(backups=True)
+async def test_purge_of_the_backups_is_refused_without_a_backup(members: Members) -> None:
+    member = await members.start(network={}, directory=None, storage=None, consensus=FAST)
+    with pytest.raises(ConfigError, match=r"no \[backup\] url"):
+        await member.group.purge(backups=True)
 
 
 def test_another_cluster_is_a_problem_only_while_it_ships_beside_this_one() -> None:

@@ -1,15 +1,14 @@
-"""Members in memory that ship to one bucket, to which each has a link that can fail or hang."""
+"""A bucket in memory, to which each member has a link that can fail or hang."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable
-from typing import Any, Final
+from collections.abc import AsyncGenerator, AsyncIterable, Callable
+from typing import Any, Final, Unpack
 
-import pytest
-
-from mosaik import Group, GroupKey, SnapshotPolicy
+from mosaik import SnapshotPolicy
 from mosaik.errors import SnapshotUnavailable
+from mosaik.groups.builder import KeyStage
 from mosaik.machines import Counter
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.run import Entries
@@ -18,11 +17,10 @@ from mosaik.services.backup.bucket.coverage import Coverage, path_from
 from mosaik.services.backup.bucket.names import BackupObject, parse_name
 from mosaik.services.backup.service import shipper_of
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.members import DISKLESS, AnyGroup, Members, Settings
 from tests.support.probes import replica_of, view_of
 from tests.waiting import until
 
-AnyGroup = Group[Any, Any, Any]
 URL: Final = "s3://bucket/shop"
 #: With this interval, members list every 0.6 s and merge every 36 s.
 INTERVAL: Final = 0.05
@@ -72,58 +70,40 @@ class DurableMemory(MemorySnapshotStore):
         return True
 
 
-class Members:
-    """The nodes of a test, and their bucket."""
+def shipping(
+    snapshots: DurableMemory | None = None, interval: float = INTERVAL, **backup: Any
+) -> Callable[[KeyStage], KeyStage]:
+    """Return the builder's steps for a backup. Unless ``snapshots`` is given, each start has none."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.world = World()
+    def steps(builder: KeyStage) -> KeyStage:
+        policy = SnapshotPolicy(keep=1, store=snapshots or DurableMemory())
+        return builder.with_snapshots(policy).with_backup(URL, interval=interval, **backup)
+
+    return steps
+
+
+SHIPPING: Final = DISKLESS | Settings(
+    consensus={"election_timeout": 0.15, "forward_timeout": 1.0}, steps=shipping()
+)
+
+
+class Remote:
+    """The objects at `URL`."""
+
+    def __init__(self) -> None:
         self.objects: dict[str, list[bytes]] = {}
-        self.links: dict[AnyGroup, Link] = {}
-        self._patch = monkeypatch
+        self._links: list[Link] = []
+        self._is_down = False
 
-    async def join(
-        self,
-        *,
-        voters: int = 1,
-        machine: Any = Counter,
-        key: GroupKey = KEY,
-        node: Any = None,
-        store: FakeStore | None = None,
-        snapshots: DurableMemory | None = None,
-        is_down: bool = False,
-        **backup: Any,
-    ) -> AnyGroup:
-        backup.setdefault("interval", INTERVAL)
-        link = Link(self.objects)
-        link.is_down = is_down
-
-        def open_bucket(url: str) -> Bucket:
-            return Bucket(link)
-
-        self._patch.setattr("mosaik.services.backup.bucket.bucket.open_bucket", open_bucket)
-        group: AnyGroup = (
-            (node or await self.world.node())
-            .groups.with_key(key)
-            .with_consensus_config(fast(bootstrap_expect=voters))
-            .with_snapshots(SnapshotPolicy(keep=1, store=snapshots or DurableMemory()))
-            .with_backup(URL, **backup)
-            .with_state_machine(machine())
-            .with_log_storage(store or FakeStore())
-            .join()
-        )
-        self.links[group] = link
-        return group
-
-    async def start(self, voters: int = 1, **options: Any) -> list[AnyGroup]:
-        """Return the members of a group that has a first base, the leader first."""
-        groups = [await self.join(voters=voters, **options) for _ in range(voters)]
-        for group in groups:
-            await group.when().online()
-        await self.shipped(await add(groups[0]))
-        return sorted(groups, key=lambda each: not each.is_leader)
+    def open(self, url: str) -> Bucket:
+        self._links.append(link := Link(self.objects))
+        link.is_down = self._is_down
+        return Bucket(link)
 
     def set_down(self, *, is_down: bool) -> None:
-        for link in self.links.values():
+        """Begin or end an outage for all members, including those that start later."""
+        self._is_down = is_down
+        for link in self._links:
             link.is_down = is_down
 
     def stored(self) -> list[BackupObject]:
@@ -146,6 +126,15 @@ class Members:
         ]
 
 
+async def ship_first_base(
+    members: Members, remote: Remote, voters: int = 1, **settings: Unpack[Settings]
+) -> list[AnyGroup]:
+    """Form a group, and wait for the backup of some commands. Return the handles, the leader's first."""
+    await members.form(voters, **settings)
+    await remote.shipped(await add(members[0].group))
+    return sorted(members.groups, key=lambda each: not each.is_leader)
+
+
 async def add(group: AnyGroup, count: int = 3) -> int:
     """Commit some commands, and return the last index."""
     return int((await group.execute_many([Counter.Increment(1)] * count)).end)
@@ -160,6 +149,13 @@ async def snapshot_all(groups: list[AnyGroup], index: int) -> None:
 def pruned(group: AnyGroup) -> int:
     view = view_of(group)
     return view.pruned_index if view else 0
+
+
+def link_of(group: AnyGroup) -> Link:
+    shipper = shipper_of(replica_of(group))
+    assert shipper is not None
+    assert isinstance(shipper._bucket.store, Link)
+    return shipper._bucket.store
 
 
 def problems(group: AnyGroup) -> set[str]:
