@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, Unpack
 
 import httpx
 
-from mosaik import ConsensusConfig, Group, GroupKey, Machine, Network, command
-from mosaik.machines import StateMachine, string_map
+from mosaik import ConsensusConfig, GroupKey, Machine, Network, command
+from mosaik.machines import string_map
+from tests.support.fakes import FAST
+from tests.support.members import Settings
 
 ALONE = ConsensusConfig(bootstrap_delay=0.01, election_timeout=0.4, heartbeat_interval=0.1)
 #: A group that waits for two more nodes, and so never has a leader.
 WAITING = ConsensusConfig(bootstrap_expect=3)
+#: A sole voter without files on a real network, which has a monitor.
+MONITORED = Settings(network={}, directory=None, storage="memory", consensus=FAST)
 
 
 class Vault(Machine, name="vault"):
@@ -29,14 +33,16 @@ class Vault(Machine, name="vault"):
             del self.items[key]
 
 
-def join(
-    network: Network,
-    consensus: ConsensusConfig = ALONE,
-    key: GroupKey | None = None,
-    machine: StateMachine[Any, Any, Any] | None = None,
-) -> Group[Any, Any, Any]:
-    builder = network.groups().with_key(key or GroupKey.generate()).with_consensus_config(consensus)
-    return builder.with_state_machine(string_map() if machine is None else machine).join()
+def new_group_on(host: Network, **changes: Unpack[Settings]) -> Settings:
+    """Return the settings of one more group on a node, in the node's default store."""
+    return {
+        "host": host,
+        "key": GroupKey.generate(),
+        "machine": string_map,
+        "storage": None,
+        "consensus": ALONE,
+        **changes,
+    }
 
 
 def http_client(url: str, **options: Any) -> httpx.AsyncClient:

@@ -17,11 +17,11 @@ import pytest
 from fastapi import FastAPI
 from msgspec.structs import replace
 
-from mosaik import GroupKey, Machine, Network, blocking, command
+from mosaik import ConsensusConfig, GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config, StorageSection
 from mosaik.consensus.membership import reconfigure
 from mosaik.errors import CommandFailed, ConfigError, GroupError
-from mosaik.machines import ApplyContext, Map
+from mosaik.machines import ApplyContext, Map, string_map
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.primitives.ids import Digest
@@ -29,8 +29,16 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.replica.bonds.statuses import PeerStatuses
 from mosaik.storage.url import StorageURL
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
-from tests.monitoring.endpoint import WAITING, get_until, http_client, join, served_node
+from tests.monitoring.endpoint import (
+    ALONE,
+    WAITING,
+    get_until,
+    http_client,
+    new_group_on,
+    served_node,
+)
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
+from tests.support.members import Members, Settings
 from tests.support.probes import mesh_of
 
 REPORTS = ("/healthz", "/readyz", "/status", "/metrics", "/dashboard/data")
@@ -81,9 +89,9 @@ async def test_node_without_groups_is_alive_but_not_ready() -> None:
         assert (await http.get("/metrics")).status_code == 200
 
 
-async def test_online_group_appears_in_status_and_metrics() -> None:
-    async with served_node() as (network, http), join(network) as group:
-        await group.when().online()
+async def test_online_group_appears_in_status_and_metrics(members: Members) -> None:
+    async with served_node() as (network, http):
+        await members.start(**new_group_on(network))
         assert (await http.get("/readyz")).text == "ok\n"
         (report,) = (await http.get("/status")).json()["groups"]
         assert (report["role"], report["leader"]) == ("leader", network.peer.hex())
@@ -92,12 +100,11 @@ async def test_online_group_appears_in_status_and_metrics() -> None:
         assert re.search(r"^mosaik_\w*term\{.*\} 1", metrics.text, re.MULTILINE)
 
 
-async def test_group_without_a_leader_fails_readiness_but_not_liveness() -> None:
-    async with (
-        served_node() as (network, http),
-        join(network) as online,
-        join(network, WAITING) as waiting,
-    ):
+async def test_group_without_a_leader_fails_readiness_but_not_liveness(members: Members) -> None:
+    async with served_node() as (network, http):
+        for consensus in (ALONE, WAITING):
+            await members.join(**new_group_on(network, consensus=consensus))
+        online, waiting = members.groups
         await online.when().online()
         assert (await http.get("/healthz")).status_code == 200
         await get_until(http, "/readyz", 503, f"the group {waiting.id.short} is offline")
@@ -108,18 +115,15 @@ async def test_group_without_a_leader_fails_readiness_but_not_liveness() -> None
         assert (await http.get("/status?group=none")).status_code == 404
 
 
-async def test_online_learner_fails_readiness_until_it_votes() -> None:
-    key = GroupKey.generate()
-    async with Network("test") as first, join(first, key=key) as leader:
-        await leader.when().online()
-        async with served_node(bootstrap=first.addresses) as (network, http):
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(reconfigure, "CAUGHT_UP_HEARTBEATS", 10**6)
-                learner = join(network, key=key)
-                await learner.when().online()
-                await get_until(http, "/readyz", 503, "awaits its vote")
-            await get_until(http, "/readyz", 200)
-            await learner.close()
+async def test_online_learner_fails_readiness_until_it_votes(members: Members) -> None:
+    members.defaults.update(Settings(machine=string_map, storage=None, consensus=ALONE))
+    leader = await members.start(network={}, directory=None)
+    async with served_node(bootstrap=leader.addresses) as (network, http):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(reconfigure, "CAUGHT_UP_HEARTBEATS", 10**6)
+            await members.start(host=network)
+            await get_until(http, "/readyz", 503, "awaits its vote")
+        await get_until(http, "/readyz", 200)
 
 
 async def test_blocked_event_loop_fails_liveness_only_after_the_limit(
@@ -156,7 +160,9 @@ async def test_many_requests_share_one_report(monkeypatch: pytest.MonkeyPatch) -
     assert len(calls) == 2  # One for each path.
 
 
-async def test_report_of_one_group_asks_only_its_members(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_report_of_one_group_asks_only_its_members(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     asked: set[PeerStatuses] = set()
 
     def ask(statuses: PeerStatuses) -> list[object]:
@@ -164,8 +170,9 @@ async def test_report_of_one_group_asks_only_its_members(monkeypatch: pytest.Mon
         return []
 
     monkeypatch.setattr(PeerStatuses, "ask", ask)
-    async with served_node() as (network, http), join(network), join(network) as shown:
-        await shown.when().online()
+    async with served_node() as (network, http):
+        await members.join(**new_group_on(network))
+        shown = (await members.start(**new_group_on(network))).group
         for path in ("/dashboard/data", "/status"):
             response = await http.get(path, params={"group": shown.id.short})
             assert shown.id.hex() in response.text
@@ -191,15 +198,15 @@ async def test_only_the_files_of_the_dashboard_are_served() -> None:
             assert (await http.get(path)).status_code == 404
 
 
-async def test_app_mounted_under_a_prefix_follows_the_life_of_the_node() -> None:
+async def test_app_mounted_under_a_prefix_follows_the_life_of_the_node(members: Members) -> None:
     network = Network("test")
     api = FastAPI()
     api.mount("/raft", network.monitoring_app())
     transport = httpx.ASGITransport(api)
     async with http_client("http://app", transport=transport, follow_redirects=True) as http:
         assert (await http.get("/raft/healthz")).status_code == 503
-        async with network, join(network) as group:
-            await group.when().online()
+        async with network:
+            await members.start(**new_group_on(network))
             for path in (*REPORTS, "/dashboard/main.js"):
                 assert (await http.get(f"/raft{path}")).status_code == 200
             assert (await http.get("/raft")).url.path == "/raft/"
@@ -228,7 +235,9 @@ class LeakyAndStopping(Map[str, str]):
 
 
 @pytest.mark.slow
-async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: Path) -> None:
+async def test_no_response_contains_a_key_a_ticket_a_password_or_data(
+    members: Members, tmp_path: Path
+) -> None:
     identity, key, issuer = SecretKey.generate(), GroupKey.generate(), Es256SigningKey.random()
     ticket = JwtTicketBuilder(issuer).expires_in(600).build(identity.peer).data
     issuer.verifying_key().write_file(tmp_path / "issuer.pub")
@@ -240,23 +249,24 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: 
     config = Config.load(tmp_path / "mosaik.toml")
     password, data = "correct-horse", "a-customer-name"
     served = served_node(identity=identity, config=config, data_dir=tmp_path / "node")
-    async with served as (network, http), join(network, key=key, machine=Leaky()) as group:
-        await group.when().online()
+    async with served as (network, http):
+        group = (await members.start(**new_group_on(network, key=key, machine=Leaky))).group
         await group.execute(Leaky.store(data))
         responses = [(await http.get(path)).content for path in REPORTS]
         # Errors take other paths into a report: a machine that raises, and a store that cannot open.
         with pytest.raises(CommandFailed):
             await group.execute(Leaky.fail())
         responses += [(await http.get(path)).content for path in REPORTS]
-        stopping = join(network, machine=LeakyAndStopping(str, str))
-        await stopping.when().online()
+        stopping = await members.start(**new_group_on(network, machine=LeakyAndStopping(str, str)))
         with pytest.raises(GroupError):
-            await stopping.execute(Map.Insert("name", data))
-        builder = network.groups().with_key(GroupKey.generate()).with_state_machine(Leaky())
-        async with builder.with_log_storage(f"mariadb://app:{password}@127.0.0.1:1/db").join():
-            await get_until(http, "/status", 200, "StorageUnavailable")
-            await get_until(http, "/readyz", 503, "has ended")
-            responses += [(await http.get(path)).content for path in REPORTS]
+            await stopping.group.execute(Map.Insert("name", data))
+        url = f"mariadb://app:{password}@127.0.0.1:1/db"
+        await members.join(
+            **new_group_on(network, machine=Leaky, storage=url, consensus=ConsensusConfig())
+        )
+        await get_until(http, "/status", 200, "StorageUnavailable")
+        await get_until(http, "/readyz", 503, "has ended")
+        responses += [(await http.get(path)).content for path in REPORTS]
     secrets = [bytes.fromhex(key.reveal()), identity.reveal(), *ticket.split(b".")[1:]]
     secrets += [password.encode(), data.encode()]
     for secret in secrets:
@@ -265,17 +275,16 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: 
 
 
 @pytest.mark.slow
-async def test_status_shows_an_open_database_store_without_its_password(tmp_path: Path) -> None:
+async def test_status_shows_an_open_database_store_without_its_password(
+    members: Members, tmp_path: Path
+) -> None:
     kind = KINDS["postgres"]
     with closing(ServerUnderTest(kind, *find_or_skip(kind))) as database:
         url = StorageURL.parse(database.url(tmp_path))
         url = replace(url, password=url.password or "correct-horse")
         config = Config(storage=StorageSection(url=url.text(password=True)))
-        async with (
-            served_node(config=config, data_dir=tmp_path) as (network, http),
-            join(network) as group,
-        ):
-            await group.when().online()
+        async with served_node(config=config, data_dir=tmp_path) as (network, http):
+            await members.start(**new_group_on(network))
             responses = [(await http.get(path)).text for path in REPORTS]
     assert [body for body in responses if "://***@" in body]
     assert not [body for body in responses if f":{url.password}@" in body]
@@ -283,9 +292,10 @@ async def test_status_shows_an_open_database_store_without_its_password(tmp_path
 
 @pytest.mark.slow
 async def test_dashboard_gets_one_of_a_thousand_groups_in_full_and_summaries_of_all(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with served_node() as (network, http), join(network, WAITING):
+    async with served_node() as (network, http):
+        await members.join(**new_group_on(network, consensus=WAITING))
         status = await network.monitor().inspect()
         ids = [Digest(str(number)).hex() for number in range(1000)]
         many = replace(status, groups=tuple(replace(status.groups[0], group=each) for each in ids))

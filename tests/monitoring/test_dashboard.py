@@ -17,14 +17,15 @@ from starlette.routing import Mount
 from bench.browser import chromium, find_chromium
 from bench.groups.on_mosaik import enable_monitoring, monitoring_url
 from mosaik import Network
-from mosaik.machines import Map
+from mosaik.machines import Map, string_map
 from mosaik.monitoring.server import MonitoringServer
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.groups.upgrades.releases import backfill, release
-from tests.monitoring.endpoint import WAITING, Vault, join
-from tests.replica.snapshots import harness
+from tests.monitoring.endpoint import ALONE, MONITORED, WAITING, Vault, new_group_on
+from tests.replica.snapshots.harness import QUICK
 from tests.services.operations.post_office import Office
+from tests.support.members import Members, Settings
 
 pytestmark = [
     pytest.mark.slow,
@@ -57,6 +58,15 @@ async def page(browser: Browser) -> AsyncIterator[Page]:
         yield page
         assert errors == []
         assert origins == {urlsplit(page.url).netloc}
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def members(tmp_path: Path) -> AsyncIterator[Members]:
+    """Members that serve the dashboard, on the browser's event loop."""
+    settings = MONITORED | Settings(network={"monitoring": "127.0.0.1:0"}, consensus=QUICK)
+    async with Members(tmp_path) as members:
+        members.defaults.update(settings)
+        yield members
 
 
 async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stopping(
@@ -93,78 +103,66 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
         await expect(health).to_contain_text("The group has no quorum")
 
 
-async def test_page_shows_the_sizes_of_attributes_and_no_values(page: Page) -> None:
-    async with (
-        Network("test", monitoring="127.0.0.1:0") as network,
-        harness.join(network, Vault(), "memory") as group,
-    ):
-        await group.execute_many([Vault.store(f"secret{n}", 1000) for n in range(30)])
-        await page.goto(f"http://{network.monitoring_address}/")
-        await expect(page.get_by_role("region", name="State")).to_contain_text(
-            "items30 rows, about"
-        )
-        assert "secret" not in await page.content()
+async def test_page_shows_the_sizes_of_attributes_and_no_values(
+    members: Members, page: Page
+) -> None:
+    member = await members.start(machine=Vault)
+    await member.group.execute_many([Vault.store(f"secret{n}", 1000) for n in range(30)])
+    await page.goto(f"http://{member.network.monitoring_address}/")
+    await expect(page.get_by_role("region", name="State")).to_contain_text("items30 rows, about")
+    assert "secret" not in await page.content()
 
 
-async def test_page_counts_tasks(page: Page) -> None:
-    async with (
-        Network("test", monitoring="127.0.0.1:0") as network,
-        harness.join(network, Office(), "memory") as group,
-    ):
-        await group.execute(Office.post("later", after=3600))
-        await page.goto(f"http://{network.monitoring_address}/")
-        await expect(page.get_by_role("region", name="Tasks")).to_contain_text(
-            "Waiting1Running0Failed0"
-        )
+async def test_page_counts_tasks(members: Members, page: Page) -> None:
+    member = await members.start(machine=Office)
+    await member.group.execute(Office.post("later", after=3600))
+    await page.goto(f"http://{member.network.monitoring_address}/")
+    await expect(page.get_by_role("region", name="Tasks")).to_contain_text(
+        "Waiting1Running0Failed0"
+    )
 
 
-async def test_page_shows_how_far_a_backfill_has_come(page: Page) -> None:
+async def test_page_shows_how_far_a_backfill_has_come(members: Members, page: Page) -> None:
     shop = release(backfill("1 / (row.cents - 40)"))
-    async with (
-        Network("test", monitoring="127.0.0.1:0") as network,
-        harness.join(network, shop(), "memory") as group,
-    ):
-        await group.execute(shop.run("for it in range(100): self.orders[str(it)] = Order(it)"))
-        await group.execute(shop.run("self.context.start(Shop.each(), key='k')"))
-        await page.goto(f"http://{network.monitoring_address}/")
-        await expect(page.get_by_role("region", name="Work on all rows")).to_contain_text(
-            "Backfill each 40 of 100 rowsStopped"
-        )
-        assert "'40'" not in await page.content()
+    member = await members.start(machine=shop)
+    await member.group.execute(shop.run("for it in range(100): self.orders[str(it)] = Order(it)"))
+    await member.group.execute(shop.run("self.context.start(Shop.each(), key='k')"))
+    await page.goto(f"http://{member.network.monitoring_address}/")
+    await expect(page.get_by_role("region", name="Work on all rows")).to_contain_text(
+        "Backfill each 40 of 100 rowsStopped"
+    )
+    assert "'40'" not in await page.content()
 
 
-async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:
-    async with Network("test", monitoring="127.0.0.1:0") as network, join(network) as group:
+async def test_charts_and_log_extent_follow_the_commands(members: Members, page: Page) -> None:
+    member = await members.start(machine=string_map, storage=None, consensus=ALONE)
 
-        async def load() -> None:
-            while True:
-                await asyncio.gather(group.execute(Map.Insert("a", "b")), asyncio.sleep(0.02))
+    async def load() -> None:
+        while True:
+            await asyncio.gather(member.group.execute(Map.Insert("a", "b")), asyncio.sleep(0.02))
 
-        await group.when().online()
-        await page.goto(f"http://{network.monitoring_address}/")
-        loading = asyncio.create_task(load())
-        try:
-            await expect(page.locator("#throughput")).to_contain_text(
-                re.compile(r"Log entries[1-9]")
-            )
-            await expect(page.locator("#commands")).to_contain_text(
-                re.compile(r"[1-9][\d.]* per s")
-            )
-            await expect(page.locator("#commands-note")).to_contain_text("version 1 is in force")
-            await expect(page.locator("#latency")).to_contain_text(re.compile(r"Commit[\d.]+ .?s"))
-        finally:
-            loading.cancel()
-        await group.execute(Map.Insert("a", "b"))
-        await expect(page.locator("#log")).to_contain_text(f"1 to {group.applied:,} ")
+    await page.goto(f"http://{member.network.monitoring_address}/")
+    loading = asyncio.create_task(load())
+    try:
+        await expect(page.locator("#throughput")).to_contain_text(re.compile(r"Log entries[1-9]"))
+        await expect(page.locator("#commands")).to_contain_text(re.compile(r"[1-9][\d.]* per s"))
+        await expect(page.locator("#commands-note")).to_contain_text("version 1 is in force")
+        await expect(page.locator("#latency")).to_contain_text(re.compile(r"Commit[\d.]+ .?s"))
+    finally:
+        loading.cancel()
+    await member.group.execute(Map.Insert("a", "b"))
+    await expect(page.locator("#log")).to_contain_text(f"1 to {member.group.applied:,} ")
 
-        await page.set_viewport_size({"width": 320, "height": 640})
-        assert await page.evaluate("document.documentElement.scrollWidth") == 320
-        light = await page.evaluate("getComputedStyle(document.body).backgroundColor")
-        await page.emulate_media(color_scheme="dark")
-        await expect(page.locator("body")).not_to_have_css("background-color", light)
+    await page.set_viewport_size({"width": 320, "height": 640})
+    assert await page.evaluate("document.documentElement.scrollWidth") == 320
+    light = await page.evaluate("getComputedStyle(document.body).backgroundColor")
+    await page.emulate_media(color_scheme="dark")
+    await expect(page.locator("body")).not_to_have_css("background-color", light)
 
 
-async def test_mounted_page_shows_names_as_text_and_selects_among_groups(page: Page) -> None:
+async def test_mounted_page_shows_names_as_text_and_selects_among_groups(
+    members: Members, page: Page
+) -> None:
     async with Network("<i>markup</i>") as network:
         app = Starlette(routes=[Mount("/ops/raft", network.monitoring_app())])
         server = await MonitoringServer.start(app, HostPort("127.0.0.1", 0))
@@ -173,13 +171,15 @@ async def test_mounted_page_shows_names_as_text_and_selects_among_groups(page: P
             health, links = page.get_by_role("status"), page.locator("#groups").get_by_role("link")
             await expect(health).to_contain_text("This node has joined no group")
             await expect(page.get_by_role("banner")).to_contain_text("<i>markup</i>")
-            async with join(network) as online, join(network, WAITING) as waiting:
-                await expect(health).to_contain_text("1 other group has a problem")
-                await expect(links).to_contain_text([waiting.id.short, online.id.short])
-                await page.get_by_role("searchbox").fill(waiting.id.short)
-                await expect(links).to_have_count(1)
-                await links.press("Enter")
-                await expect(health).to_contain_text("waiting to bootstrap")
+            for consensus in (ALONE, WAITING):
+                await members.join(**new_group_on(network, consensus=consensus))
+            online, waiting = members.groups
+            await expect(health).to_contain_text("1 other group has a problem")
+            await expect(links).to_contain_text([waiting.id.short, online.id.short])
+            await page.get_by_role("searchbox").fill(waiting.id.short)
+            await expect(links).to_have_count(1)
+            await links.press("Enter")
+            await expect(health).to_contain_text("waiting to bootstrap")
         finally:
             await server.close()
 

@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 from prometheus_client import CollectorRegistry, generate_latest
 
-from mosaik import Client, Machine, Network, Rejected, command
+from mosaik import GroupKey, Machine, Rejected, command
 from mosaik.config import BackupSection, Config
 from mosaik.coordination import KV
 from mosaik.groups import ResourceReport
@@ -26,9 +26,10 @@ from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS, CATALOG
 from mosaik.services.status.problems.resources import SHORTAGES
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.docs.pages import DOCS
+from tests.monitoring.endpoint import MONITORED
 from tests.monitoring.metrics import RULES, dashboard_queries, registry_of
-from tests.monitoring.monitored import start_group
 from tests.services.operations.post_office import Office
+from tests.support.members import Members, Settings
 from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
@@ -49,44 +50,42 @@ def promtool(*arguments: str | Path, text: str = "") -> None:
 
 @pytest_asyncio.fixture
 async def registry(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> AsyncIterator[CollectorRegistry]:
     """The registry of a node that has a sample of every metric."""
     config = Config(backup=BackupSection(url=tmp_path.as_uri()))
-    async with (
-        Network("test", config=config) as network,
-        await start_group(network, KeyValue()) as group,
-    ):
-        # Not every system tells its memory and its inodes.
-        found = [ResourceReport(kind=each, name="a", size=2, available=1) for each in SHORTAGES]
-        monkeypatch.setattr(network.monitor()._roster.resources, "reports", lambda: tuple(found))
-        group.bonds().refused["INVALID_PROOF"] += 1
-        await KV(group).put("key", b"")
-        for _ in range(3):
-            port_of(group).call_health.on_use("query", "total", "time", 0.7)
-            port_of(group).call_health.on_failure("query", "total", KeyError())
-        async with (
-            network.streams().produce(int, name="numbers", public=True),
-            await start_group(network, Office()),
-        ):
-            yield registry_of(network)
+    members.defaults.update(MONITORED)
+    member = await members.start(network={"config": config}, machine=KeyValue)
+    network, group = member.network, member.group
+    # Not every system tells its memory and its inodes.
+    found = [ResourceReport(kind=each, name="a", size=2, available=1) for each in SHORTAGES]
+    monkeypatch.setattr(network.monitor()._roster.resources, "reports", lambda: tuple(found))
+    group.bonds().refused["INVALID_PROOF"] += 1
+    await KV(group).put("key", b"")
+    for _ in range(3):
+        port_of(group).call_health.on_use("query", "total", "time", 0.7)
+        port_of(group).call_health.on_failure("query", "total", KeyError())
+    async with network.streams().produce(int, name="numbers", public=True):
+        await members.start(host=network, key=GroupKey.generate(), machine=Office)
+        yield registry_of(network)
 
 
-async def test_metrics_follow_the_group() -> None:
-    async with Network("test") as network, await start_group(network) as group:
-        registry, labels = registry_of(network), {"group": group.id.short}
-        last = (await group.execute_many([Counter.Increment(1)] * 5)).end
-        value = registry.get_sample_value
-        assert (value("mosaik_group_log_since_snapshot_bytes", labels) or 0) > 5 * HEADER_SIZE
-        snapshot = await group.snapshot()
-        assert value("mosaik_group_log_since_snapshot_bytes", labels) == 0
-        assert value("mosaik_proposals_total", {"outcome": "applied"}) == 5
-        assert value("mosaik_group_applied_index", labels) == last
-        assert value("mosaik_group_role", {**labels, "role": "leader"}) == 1
-        assert value("mosaik_group_snapshot_size_bytes", labels) == snapshot.size
-        assert value("mosaik_snapshots_taken_total") == 1
-        assert value("mosaik_member_lag_entries", {**labels, "member": network.peer.short}) == 0
-        assert value("mosaik_sync_duration_seconds_bucket", {"le": "+Inf"})
+async def test_metrics_follow_the_group(members: Members) -> None:
+    member = await members.start(**MONITORED)
+    group = member.group
+    registry, labels = registry_of(member.network), {"group": group.id.short}
+    last = (await group.execute_many([Counter.Increment(1)] * 5)).end
+    value = registry.get_sample_value
+    assert (value("mosaik_group_log_since_snapshot_bytes", labels) or 0) > 5 * HEADER_SIZE
+    snapshot = await group.snapshot()
+    assert value("mosaik_group_log_since_snapshot_bytes", labels) == 0
+    assert value("mosaik_proposals_total", {"outcome": "applied"}) == 5
+    assert value("mosaik_group_applied_index", labels) == last
+    assert value("mosaik_group_role", {**labels, "role": "leader"}) == 1
+    assert value("mosaik_group_snapshot_size_bytes", labels) == snapshot.size
+    assert value("mosaik_snapshots_taken_total") == 1
+    assert value("mosaik_member_lag_entries", {**labels, "member": member.peer.short}) == 0
+    assert value("mosaik_sync_duration_seconds_bucket", {"le": "+Inf"})
 
 
 class Shares(Machine, name="shares"):
@@ -97,18 +96,20 @@ class Shares(Machine, name="shares"):
         return 12 // among
 
 
-async def test_each_command_counts_once_despite_retries_and_the_replay_after_a_failure() -> None:
-    async with Network("test") as network, await start_group(network, Shares()) as group:
-        for _ in range(2):
-            await group.execute(Shares.divide(1), idempotency_key="once")
-        calls = [group.execute(Shares.divide(each)) for each in (1, -1, 2, 0, 3, -1, 0, 4, -1)]
-        await asyncio.gather(*calls, return_exceptions=True)
-        assert {
-            (each.labels["command"], each.labels["outcome"]): each.value
-            for family in registry_of(network).collect()
-            for each in family.samples
-            if each.name == "mosaik_group_commands_total"
-        } == {("divide", "succeeded"): 5, ("divide", "rejected"): 3, ("divide", "failed"): 2}
+async def test_each_command_counts_once_despite_retries_and_the_replay_after_a_failure(
+    members: Members,
+) -> None:
+    member = await members.start(**MONITORED | Settings(machine=Shares))
+    for _ in range(2):
+        await member.group.execute(Shares.divide(1), idempotency_key="once")
+    calls = [member.group.execute(Shares.divide(each)) for each in (1, -1, 2, 0, 3, -1, 0, 4, -1)]
+    await asyncio.gather(*calls, return_exceptions=True)
+    assert {
+        (each.labels["command"], each.labels["outcome"]): each.value
+        for family in registry_of(member.network).collect()
+        for each in family.samples
+        if each.name == "mosaik_group_commands_total"
+    } == {("divide", "succeeded"): 5, ("divide", "rejected"): 3, ("divide", "failed"): 2}
 
 
 def test_command_names_beyond_the_limit_share_one_label() -> None:
@@ -117,44 +118,45 @@ def test_command_names_beyond_the_limit_share_one_label() -> None:
     assert (len(counts.by_name), counts.by_name["@other"]["succeeded"]) == (65, 6)
 
 
-async def test_watchers_and_leases_are_counted_while_they_exist() -> None:
-    async with Network("test") as network, await start_group(network, KeyValue()) as group:
-        value, labels = registry_of(network).get_sample_value, {"group": group.id.short}
-        watch = asyncio.ensure_future(group.read_events(EventRequest("key", since=0, wait=20)))
-        async with await KV(group).lease(ttl=30):
-            assert value("mosaik_group_leases", labels) == 1
-        await until(lambda: value("mosaik_group_watchers", labels) == 1)
-        await KV(group).put("key", b"value")
-        await watch
-        assert (value("mosaik_group_watchers", labels), value("mosaik_group_leases", labels)) == (
-            0,
-            0,
-        )
+async def test_watchers_and_leases_are_counted_while_they_exist(members: Members) -> None:
+    member = await members.start(**MONITORED | Settings(machine=KeyValue))
+    group = member.group
+    value, labels = registry_of(member.network).get_sample_value, {"group": group.id.short}
+    watch = asyncio.ensure_future(group.read_events(EventRequest("key", since=0, wait=20)))
+    async with await KV(group).lease(ttl=30):
+        assert value("mosaik_group_leases", labels) == 1
+    await until(lambda: value("mosaik_group_watchers", labels) == 1)
+    await KV(group).put("key", b"value")
+    await watch
+    assert (value("mosaik_group_watchers", labels), value("mosaik_group_leases", labels)) == (
+        0,
+        0,
+    )
 
 
-async def test_clients_are_counted_while_they_are_connected() -> None:
-    async with Network("test") as network, await start_group(network) as group:
-        value, labels = registry_of(network).get_sample_value, {"group": group.id.short}
-        async with Client(
-            "test", bootstrap=network.addresses, key=group.config.key, machine=Counter()
-        ):
-            assert value("mosaik_group_clients", labels) == 1
-        await until(lambda: value("mosaik_group_clients", labels) == 0)
+async def test_clients_are_counted_while_they_are_connected(members: Members) -> None:
+    member = await members.start(**MONITORED)
+    value, labels = registry_of(member.network).get_sample_value, {"group": member.group.id.short}
+    async with member.client(Counter()):
+        assert value("mosaik_group_clients", labels) == 1
+    await until(lambda: value("mosaik_group_clients", labels) == 0)
 
 
-async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems() -> None:
-    async with Network("test") as network, await start_group(network):
-        registry = registry_of(network, max_groups=1)
-        await until_log_is_measured(registry)
-        series = len(generate_latest(registry).splitlines())
-        async with await start_group(network) as omitted:
-            await omitted.execute(Counter.Increment(1))
-            replica_of(omitted).state.write_blocker = "disk_full"
-            value = registry.get_sample_value
-            assert len(generate_latest(registry).splitlines()) == series
-            assert value("mosaik_groups_omitted") == 1
-            assert value("mosaik_proposals_total", {"outcome": "applied"}) == 1
-            assert value("mosaik_problems", {"code": "disk_full", "severity": "critical"}) == 1
+async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems(
+    members: Members,
+) -> None:
+    member = await members.start(**MONITORED)
+    registry = registry_of(member.network, max_groups=1)
+    await until_log_is_measured(registry)
+    series = len(generate_latest(registry).splitlines())
+    omitted = await members.start(**MONITORED | Settings(host=member.host, key=GroupKey.generate()))
+    await omitted.group.execute(Counter.Increment(1))
+    replica_of(omitted.group).state.write_blocker = "disk_full"
+    value = registry.get_sample_value
+    assert len(generate_latest(registry).splitlines()) == series
+    assert value("mosaik_groups_omitted") == 1
+    assert value("mosaik_proposals_total", {"outcome": "applied"}) == 1
+    assert value("mosaik_problems", {"code": "disk_full", "severity": "critical"}) == 1
 
 
 async def test_reference_lists_every_metric_with_its_type_and_labels(

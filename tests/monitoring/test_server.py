@@ -25,8 +25,9 @@ from mosaik.monitoring import server
 from mosaik.testing import Cluster
 from mosaik.transport import listener
 from mosaik.transport.address import HostPort
-from tests.monitoring.endpoint import get_until, http_client, join, served_node
+from tests.monitoring.endpoint import get_until, http_client, new_group_on, served_node
 from tests.platforms import needs_posix
+from tests.support.members import Members
 from tests.waiting import until
 
 REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -155,13 +156,13 @@ async def test_rush_beyond_the_limit_is_answered(monkeypatch: pytest.MonkeyPatch
             assert {client.recv(12) for client in clients} == {b"HTTP/1.1 200"}
 
 
-async def test_group_commits_while_every_connection_is_stuck_in_a_request() -> None:
-    async with served_node() as (network, http), join(network) as group:
-        await group.when().online()
+async def test_group_commits_while_every_connection_is_stuck_in_a_request(members: Members) -> None:
+    async with served_node() as (network, http):
+        member = await members.start(**new_group_on(network))
         with ExitStack() as stuck:
             for _ in range(server.MAX_CONNECTIONS):
                 stuck.enter_context(connection(network, UNFINISHED))
-            await group.execute(Map.Insert("a", "b"))
+            await member.group.execute(Map.Insert("a", "b"))
             assert (await http.get("/readyz")).status_code == 200
 
 
