@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pytest
 
-from mosaik import Group, GroupKey, SnapshotPolicy
+from mosaik import GroupKey
 from mosaik._system.disk_space import Volume
 from mosaik.errors import StorageFull
 from mosaik.machines import Map
@@ -21,11 +21,10 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.planting import edits
 from tests.storage.stores import require
 from tests.support.fakes import fast
-from tests.support.members import Member, Members
+from tests.support.members import AnyGroup, Member, Members
 from tests.support.probes import port_of, replica_of, snapshots_of
 from tests.waiting import until
 
-AnyGroup = Group[Any, Any, Any]
 MIB: Final = 1 << 20
 #: The bytes of a state and of a command. Only `write` takes snapshots, one for each command.
 VALUE: Final = MIB // 4
@@ -98,17 +97,14 @@ async def outlast_the_volume(members: Members, monkeypatch: pytest.MonkeyPatch) 
     require("lmdb")
     (member,) = await members.form(1, machine=new_map, snapshots=POLICY, storage="lmdb")
     quota = Quota(member, monkeypatch, 12 * MIB)
-    builder = member.node.groups.with_key(GroupKey.generate()).with_snapshots(
-        SnapshotPolicy(**POLICY)
+    await members.start(
+        host=member.host, key=GroupKey.generate(), consensus=fast(bootstrap_expect=1)
     )
-    builder = builder.with_consensus_config(fast(bootstrap_expect=1))
-    async with builder.with_state_machine(new_map()).with_log_storage("lmdb").join() as other:
-        await other.when().online()
-        for number in range(24):
-            for group in (member.group, other):
-                await write(group)
-                assert quota.used() < 8 * MIB, "the holds leave no room"
-                assert number > 4 or not inventory(group).pruned_index, "the hold has ended early"
+    for number in range(24):
+        for group in members.groups:
+            await write(group)
+            assert quota.used() < 8 * MIB, "the holds leave no room"
+            assert number > 4 or not inventory(group).pruned_index, "the hold has ended early"
 
 
 @pytest.mark.slow
@@ -194,8 +190,7 @@ async def test_snapshot_without_space_ends_the_hold_and_shrinks_the_store(
         await write(member.group)
     await member.group.snapshot()
     value = await member.group.query(Map.Get("key"))
-    await member.stop()
-    assert await (await member.start()).query(Map.Get("key")) == value
+    assert await (await member.restart()).query(Map.Get("key")) == value
 
 
 @pytest.mark.slow

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from mosaik.groups import Reluctant
 from mosaik.machines import Counter
-from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.ids import Digest
 from mosaik.services import leadership
 from mosaik.services.leadership import LeaderMover, preferred_leader
 from tests.groups.counters import CounterGroup
 from tests.replica.bonds.many_groups import join_many
 from tests.support.fakes import World, fast
-from tests.support.probes import mesh_of, port_of, replica_of, view_of
+from tests.support.probes import mesh_of, peer_of, port_of, replica_of, view_of
 from tests.waiting import until
 
 Pair = tuple[CounterGroup, CounterGroup]
@@ -52,12 +52,9 @@ def no_target(running: object) -> None:
     """Stand in for `leadership._target`, so that no leader moves."""
 
 
-def peer_of(group: CounterGroup) -> PeerId:
-    return replica_of(group).node.peer
-
-
 def term_of(group: CounterGroup) -> int:
-    return view_of(group).term if view_of(group) else 0
+    view = view_of(group)
+    return view.term if view else 0
 
 
 def preferred(replicas: list[CounterGroup]) -> CounterGroup:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik import ConfigError, Group, Network, Operator, blocking
+from mosaik import ConfigError, Group, Operator, blocking
 from mosaik.errors import GroupTerminated, PermissionDenied
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication import applied_tasks
@@ -20,10 +20,11 @@ from mosaik.services.server import operations
 from mosaik.testing import Cluster, MachineHarness
 from tests.groups.upgrades.support import AnyGroup, Nodes
 from tests.monitoring.metrics import registry_of
-from tests.replica.snapshots.harness import QUICK, join
+from tests.replica.snapshots.harness import QUICK
 from tests.services.operations.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
 from tests.services.operations.task_status import counts, messages, post
 from tests.support.fakes import KEY, World
+from tests.support.members import Members
 from tests.support.probes import replica_of, report_of
 from tests.waiting import until
 
@@ -144,14 +145,16 @@ async def test_cancel_and_retry_without_a_filter_are_refused_by_caller_and_membe
     assert await states(group) == ["scheduled"]
 
 
-async def test_tasks_and_timers_of_a_closed_handle_raise_group_terminated() -> None:
-    async with Network("test") as network, join(network, Office(), "memory") as group:
-        other = Group[Any, Any, Any](replica_of(group))
-        calls = other.tasks.list, other.tasks.release, other.timers.list
-        await other.close()
-        for call in calls:
-            with pytest.raises(GroupTerminated, match="is closed"):
-                await call()
+async def test_tasks_and_timers_of_a_closed_handle_raise_group_terminated(members: Members) -> None:
+    member = await members.join(
+        network={}, directory=None, storage="memory", snapshots={}, consensus=QUICK, machine=Office
+    )
+    other = Group[Any, Any, Any](replica_of(member.group))
+    calls = other.tasks.list, other.tasks.release, other.timers.list
+    await other.close()
+    for call in calls:
+        with pytest.raises(GroupTerminated, match="is closed"):
+            await call()
 
 
 def test_harness_selects_tasks_as_a_group_does() -> None:
@@ -185,20 +188,23 @@ async def test_tasks_need_a_machine_and_the_role_of_an_operator(world: World, no
             await it.tasks.release()
 
 
-async def test_status_and_metrics_show_failures_without_application_data() -> None:
+async def test_status_and_metrics_show_failures_without_application_data(members: Members) -> None:
     BROKEN.update(["private", "sweep"])
-    async with Network("test") as network, join(network, Swept(), "memory") as group:
-        await post(group, "private")
-        await post(group, "private", "private")
-        await until(lambda: len(messages(group)) == 2 and counts(group).failed == 2)
-        assert "2. One is `send`, with ValueError. Its queue went" in messages(group)["task_failed"]
-        assert "sweep failed with OSError." in messages(group)["periodic_task_failed"]
-        assert b"private" not in msgspec.json.encode(await group.inspect())
-        labels = {"group": group.id.short, "state": "failed"}
-        assert registry_of(network).get_sample_value("mosaik_group_tasks", labels) == 2
-        BROKEN.clear()
-        await group.tasks.retry(state="failed")
-        await until(lambda: not messages(group))
+    member = await members.join(
+        network={}, directory=None, storage="memory", snapshots={}, consensus=QUICK, machine=Swept
+    )
+    group = member.group
+    await post(group, "private")
+    await post(group, "private", "private")
+    await until(lambda: len(messages(group)) == 2 and counts(group).failed == 2)
+    assert "2. One is `send`, with ValueError. Its queue went" in messages(group)["task_failed"]
+    assert "sweep failed with OSError." in messages(group)["periodic_task_failed"]
+    assert b"private" not in msgspec.json.encode(await group.inspect())
+    labels = {"group": group.id.short, "state": "failed"}
+    assert registry_of(member.network).get_sample_value("mosaik_group_tasks", labels) == 2
+    BROKEN.clear()
+    await group.tasks.retry(state="failed")
+    await until(lambda: not messages(group))
 
 
 @pytest.mark.slow_variants
@@ -248,6 +254,7 @@ def test_count_between_two_sort_keys_agrees_with_a_scan_across_leaves() -> None:
 
 @pytest.mark.real_time
 async def test_blocking_group_runs_and_administers_tasks() -> None:
+    """The blocking API is the subject, so this test joins through it."""
     BROKEN.add("bad")
     with blocking.Network("test") as network:
         builder = network.groups().with_key(KEY).with_consensus_config(QUICK)

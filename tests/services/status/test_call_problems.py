@@ -20,10 +20,9 @@ from mosaik.services.leadership import _is_ready
 from mosaik.services.status.build import describe_to_peer
 from mosaik.state_machine.protocol.call_health import REPORT_SECONDS
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.client.member import member
-from tests.groups.counters import close_all, settle
-from tests.support.fakes import KEY, FakeStore, World, fast
-from tests.support.probes import counters_of, machine_host_of, peer_of, port_of, replica_of
+from tests.services.status.reports import STABLE
+from tests.support.members import SERVING, AnyGroup, Members, Settings
+from tests.support.probes import counters_of, machine_host_of, port_of, replica_of
 from tests.waiting import until
 
 SECRET = "hunter2"
@@ -112,11 +111,14 @@ class Meter(Machine, name="meter"):
         raise Rejected(word) if word == "no" else KeyError(word)
 
 
-def limit_of(group: Any) -> float:
+METER = SERVING | Settings(machine=Meter)
+
+
+def limit_of(group: AnyGroup) -> float:
     return max(float(replica_of(group).settings.election_timeout) / 4, 0.1)
 
 
-async def calls_of(group: Any) -> list[tuple[str, str, str]]:
+async def calls_of(group: AnyGroup) -> list[tuple[str, str, str]]:
     return [(it.kind, it.method, it.limit or it.error) for it in (await group.inspect()).calls]
 
 
@@ -126,134 +128,134 @@ async def attempt(call: Awaitable[object]) -> None:
 
 
 async def test_every_member_names_calls_of_any_member_for_a_while_and_stays_fit(
-    world: World,
+    members: Members,
 ) -> None:
-    config = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200)
-    nodes = [await world.node() for _ in range(3)]
-    builders = [node.groups.with_key(KEY).with_consensus_config(config) for node in nodes]
-    groups: list[Any] = [
-        each.with_state_machine(Meter()).with_log_storage(FakeStore()).join() for each in builders
-    ]
-    await settle(groups)
-    leader, follower, _ = sorted(groups, key=lambda each: not each.is_leader)
+    leader, follower, _ = await members.form(3, **STABLE | Settings(machine=Meter))
     for _ in range(3):
-        assert (await leader.inspect()).problems == ()
-        await follower.query(Meter.total(0.7 * limit_of(follower)))
-        await attempt(follower.execute(Meter.check(SECRET)))
-    for group in groups:
+        assert (await leader.group.inspect()).problems == ()
+        await follower.group.query(Meter.total(0.7 * limit_of(follower.group)))
+        await attempt(follower.group.execute(Meter.check(SECRET)))
+    for group in members.groups:
         report = await group.inspect()
         failing, near = report.problems
         assert (failing.code, near.code) == ("call_failing", "call_near_limit")
         assert "command `check` keeps failing, lately with KeyError" in failing.message
-        assert peer_of(leader).short in failing.message
+        assert leader.peer.short in failing.message
         assert "query `total` has used 70% of the time limit" in near.message
-        assert peer_of(follower).short in near.message
+        assert follower.peer.short in near.message
         assert SECRET.encode() not in msgspec.json.encode(report)
         assert _find_obstacle(report, 3, 0) is None
         assert _is_ready(describe_to_peer(replica_of(group)), 0)
-    for group in groups:
+    for group in members.groups:
         port_of(group).call_health._clock = lambda: loop_time() + REPORT_SECONDS
-    assert (await leader.inspect()).problems == ()
-    await close_all(groups)
+    assert (await leader.group.inspect()).problems == ()
 
 
 def loop_time() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def test_fast_calls_and_rejections_are_not_reported() -> None:
-    async with member(Meter()) as node:
-        for _ in range(3):
-            await node.group.execute(Meter.work(0.4 * limit_of(node.group)))
-            await node.group.query(Meter.total(0.4 * limit_of(node.group)))
-            await attempt(node.group.execute(Meter.check("no")))
-            await attempt(node.group.query(Meter.find("no")))
-        assert await calls_of(node.group) == []
+async def test_fast_calls_and_rejections_are_not_reported(members: Members) -> None:
+    member = await members.start(**METER)
+    for _ in range(3):
+        await member.group.execute(Meter.work(0.4 * limit_of(member.group)))
+        await member.group.query(Meter.total(0.4 * limit_of(member.group)))
+        await attempt(member.group.execute(Meter.check("no")))
+        await attempt(member.group.query(Meter.find("no")))
+    assert await calls_of(member.group) == []
 
 
-async def test_calls_beyond_the_time_limit_are_reported_as_failing() -> None:
-    async with member(Meter()) as node, node.client(Meter()) as client:
+async def test_calls_beyond_the_time_limit_are_reported_as_failing(members: Members) -> None:
+    member = await members.start(**METER)
+    async with member.client(Meter()) as client:
         for _ in range(3):
-            await attempt(client.execute(Meter.work(2 * limit_of(node.group))))
-            await attempt(client.query(Meter.total(2 * limit_of(node.group))))
+            await attempt(client.execute(Meter.work(2 * limit_of(member.group))))
+            await attempt(client.query(Meter.total(2 * limit_of(member.group))))
             await attempt(client.query(Meter.find(SECRET)))
-        assert await calls_of(node.group) == [
+        assert await calls_of(member.group) == [
             ("command", "work", "TimeLimitExceeded"),
             ("query", "total", "TimeLimitExceeded"),
             ("query", "find", "KeyError"),
         ]
 
 
-async def test_slow_command_of_a_timer_and_slow_backfill_are_reported_by_their_own_names() -> None:
-    async with member(Meter()) as node:
-        seconds = 0.6 * limit_of(node.group)
-        await node.group.execute(Meter.fill(0, 1))
-        for key in range(3):
-            await node.group.execute(Meter.work_later(str(key), seconds))
-        health = port_of(node.group).call_health
-        await until(health.reports)
-        for _ in range(3):
-            await node.group.execute(Meter.start(seconds))
-            await until(lambda: not machine_host_of(node.group).leader.sweeps())
-        assert {*await calls_of(node.group)} == {
-            ("command", "work", "time"),
-            ("backfill", "visit", "time"),
-        }
+async def test_slow_command_of_a_timer_and_slow_backfill_are_reported_by_their_own_names(
+    members: Members,
+) -> None:
+    member = await members.start(**METER)
+    seconds = 0.6 * limit_of(member.group)
+    await member.group.execute(Meter.fill(0, 1))
+    for key in range(3):
+        await member.group.execute(Meter.work_later(str(key), seconds))
+    health = port_of(member.group).call_health
+    await until(health.reports)
+    for _ in range(3):
+        await member.group.execute(Meter.start(seconds))
+        await until(lambda: not machine_host_of(member.group).leader.sweeps())
+    assert {*await calls_of(member.group)} == {
+        ("command", "work", "time"),
+        ("backfill", "visit", "time"),
+    }
 
 
 @pytest.mark.slow
-async def test_large_changes_are_reported_before_and_after_they_exceed_the_entry() -> None:
-    async with member(Meter()) as node:
-        for key, size in enumerate([9 << 20] * 3 + [17 << 20] * 3):
-            await attempt(node.group.execute(Meter.fill(key, size)))
-        assert await calls_of(node.group) == [
-            ("command", "fill", "CodecError"),
-            ("command", "fill", "changes"),
-        ]
+async def test_large_changes_are_reported_before_and_after_they_exceed_the_entry(
+    members: Members,
+) -> None:
+    member = await members.start(**METER)
+    for key, size in enumerate([9 << 20] * 3 + [17 << 20] * 3):
+        await attempt(member.group.execute(Meter.fill(key, size)))
+    assert await calls_of(member.group) == [
+        ("command", "fill", "CodecError"),
+        ("command", "fill", "changes"),
+    ]
 
 
-async def test_calls_with_many_values_are_reported_before_and_after_they_are_refused() -> None:
-    async with member(Meter()) as node:
-        for count in [MAX_VALUES // 3] * 3 + [MAX_VALUES * 2 // 3] * 3 + [MAX_VALUES + 1] * 3:
-            with suppress(FrameTooLarge):
-                await node.group.execute(Meter.add([0] * count))
-            await attempt(node.group.query(Meter.count([0] * count)))
-        assert {
-            (it.method, it.limit or it.error, it.count) for it in (await node.group.inspect()).calls
-        } == {
-            (method, cause, 3)
-            for method in ("add", "count")
-            for cause in ("values", "FrameTooLarge")
-        }
+async def test_calls_with_many_values_are_reported_before_and_after_they_are_refused(
+    members: Members,
+) -> None:
+    member = await members.start(**METER)
+    for count in [MAX_VALUES // 3] * 3 + [MAX_VALUES * 2 // 3] * 3 + [MAX_VALUES + 1] * 3:
+        with suppress(FrameTooLarge):
+            await member.group.execute(Meter.add([0] * count))
+        await attempt(member.group.query(Meter.count([0] * count)))
+    assert {
+        (it.method, it.limit or it.error, it.count) for it in (await member.group.inspect()).calls
+    } == {
+        (method, cause, 3) for method in ("add", "count") for cause in ("values", "FrameTooLarge")
+    }
 
 
 @pytest.mark.slow
-async def test_large_arguments_and_results_of_a_client_are_reported() -> None:
-    async with member(Meter()) as node, node.client(Meter()) as client:
+async def test_large_arguments_and_results_of_a_client_are_reported(members: Members) -> None:
+    member = await members.start(**METER)
+    async with member.client(Meter()) as client:
         for _ in range(3):
             await client.execute(Meter.add([], bytes(3 << 20)))
             await client.query(Meter.blob(9 << 20))
             await attempt(client.query(Meter.blob(17 << 20)))
-        assert await calls_of(node.group) == [
+        assert await calls_of(member.group) == [
             ("query", "blob", "FrameTooLarge"),
             ("command", "add", "bytes"),
             ("query", "blob", "result"),
         ]
 
 
-async def test_query_whose_result_cannot_be_sent_is_reported_as_failing() -> None:
-    async with member(Meter()) as node, node.client(Meter()) as client:
+async def test_query_whose_result_cannot_be_sent_is_reported_as_failing(members: Members) -> None:
+    member = await members.start(**METER)
+    async with member.client(Meter()) as client:
         for _ in range(3):
             await attempt(client.query(Meter.unfit()))
-        assert await calls_of(node.group) == [("query", "unfit", "CodecError")]
+        assert await calls_of(member.group) == [("query", "unfit", "CodecError")]
 
 
 async def test_slow_query_of_a_client_counts_once_with_the_encoding_of_its_result(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     encode = ResultCodec.encode_within
-    async with member(Meter()) as node, node.client(Meter()) as client:
-        limit = limit_of(node.group)
+    member = await members.start(**METER)
+    async with member.client(Meter()) as client:
+        limit = limit_of(member.group)
 
         def encode_slowly(*arguments: Any) -> bytes:
             spend(0.3 * limit)
@@ -262,7 +264,7 @@ async def test_slow_query_of_a_client_counts_once_with_the_encoding_of_its_resul
         monkeypatch.setattr(ResultCodec, "encode_within", encode_slowly)
         for part in 0.1, 0.3, 0.3, 0.6:
             await client.query(Meter.listing(part * limit))
-        (report,) = (await node.group.inspect()).calls
+        (report,) = (await member.group.inspect()).calls
         assert report.count == 3
         assert report.used == pytest.approx(0.9)
 
@@ -273,42 +275,46 @@ def packs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importing, "_MAX_PACK_PAUSE", 0)
 
 
-def outcomes(group: Any) -> tuple[int, int, int]:
+def outcomes(group: AnyGroup) -> tuple[int, int, int]:
     counters = counters_of(group)
     return counters.proposals_applied, counters.proposals_refused, counters.proposals_repeated
 
 
 @pytest.mark.parametrize("is_client", [False, True])
-async def test_only_commands_that_took_effect_count_as_applied(*, is_client: bool) -> None:
-    async with member(Meter()) as node, node.client(Meter()) as client:
-        caller: Any = client if is_client else node.group
+async def test_only_commands_that_took_effect_count_as_applied(
+    members: Members, *, is_client: bool
+) -> None:
+    member = await members.start(**METER)
+    async with member.client(Meter()) as client:
+        caller: Any = client if is_client else member.group
         for word in "yes", "no", "bug":
             await attempt(caller.execute(Meter.check(word)))
-        assert outcomes(node.group) == (1, 2, 0)
+        assert outcomes(member.group) == (1, 2, 0)
         for word in "yes", "yes", "conflict":
             await attempt(caller.execute(Meter.check(word), idempotency_key="once"))
-        assert outcomes(node.group) == (2, 3, 1)
+        assert outcomes(member.group) == (2, 3, 1)
 
 
 @pytest.mark.usefixtures("packs")
-async def test_slow_rows_of_an_import_are_reported() -> None:
-    async with member(Meter()) as node:
-        await node.group.execute_each([Meter.work(0.6 * limit_of(node.group))] * 3)
-        assert await calls_of(node.group) == [("command", "work", "time")]
-        assert replica_of(node.group).activity.commands.by_name["@pack"]["succeeded"]
+async def test_slow_rows_of_an_import_are_reported(members: Members) -> None:
+    member = await members.start(**METER)
+    await member.group.execute_each([Meter.work(0.6 * limit_of(member.group))] * 3)
+    assert await calls_of(member.group) == [("command", "work", "time")]
+    assert replica_of(member.group).activity.commands.by_name["@pack"]["succeeded"]
 
 
 @pytest.mark.usefixtures("packs")
 @pytest.mark.parametrize("is_client", [False, True])
 @pytest.mark.parametrize("good", [0, 40])
 async def test_import_counts_only_the_rows_that_took_effect_as_applied(
-    good: int, *, is_client: bool
+    members: Members, good: int, *, is_client: bool
 ) -> None:
-    async with member(Meter()) as node, node.client(Meter()) as client:
-        caller: Any = client if is_client else node.group
+    member = await members.start(**METER)
+    async with member.client(Meter()) as client:
+        caller: Any = client if is_client else member.group
         with pytest.raises(ImportStopped):
             await caller.execute_each([Meter.check("yes")] * good + [Meter.check("no")])
-        assert outcomes(node.group) == (good, 1, 0)
-        counts = replica_of(node.group).activity.commands.by_name
+        assert outcomes(member.group) == (good, 1, 0)
+        counts = replica_of(member.group).activity.commands.by_name
         assert counts["check"] == {"succeeded": good, "rejected": 1, "failed": 0}
         assert bool(counts["@pack"]["succeeded"]) == bool(good)

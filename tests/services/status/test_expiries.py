@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import AsyncExitStack
 from unittest.mock import patch
 
 import pytest
@@ -14,12 +13,16 @@ from mosaik.monitoring.metrics import _time_left
 from mosaik.replica.telemetry.expiries import Expiries
 from mosaik.services.server.operations import _require_quorum
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
-from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import FakeNode, World
+from tests.support.members import DISKLESS, Members, Settings
 from tests.support.probes import mesh_of, replica_of, report_of
 from tests.waiting import until
 
 ISSUER = Es256SigningKey.random()
 VALIDATOR = Jwt.key_set("issuer", ISSUER.verifying_key())
+TICKETED = DISKLESS | Settings(
+    machine=NoOp, steps=lambda builder: builder.require_ticket(VALIDATOR)
+)
 
 
 def issue(node: FakeNode, seconds: int, now: float | None = None) -> None:
@@ -27,32 +30,22 @@ def issue(node: FakeNode, seconds: int, now: float | None = None) -> None:
 
 
 async def test_ticket_is_announced_and_then_named_as_the_only_cause(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = [await world.node() for _ in range(3)]
+    nodes = [(await members.add(**TICKETED)).node for _ in range(3)]
     for node, seconds in zip(nodes, (1000, 1000, 100_000), strict=True):
         issue(node, seconds)
-    async with AsyncExitStack() as stack:
-        groups = [
-            await stack.enter_async_context(
-                node.groups.with_key(KEY)
-                .with_state_machine(NoOp())
-                .with_log_storage(FakeStore())
-                .require_ticket(VALIDATOR)
-                .with_consensus_config(fast(bootstrap_expect=3))
-                .join()
-            )
-            for node in nodes
-        ]
+    await members.form(3)
+    groups = members.groups
 
-        def remedies(number: int) -> dict[str, str]:
-            return {each.code: each.remedy for each in report_of(groups[number]).problems}
+    def remedies(number: int) -> dict[str, str]:
+        return {each.code: each.remedy for each in report_of(groups[number]).problems}
 
-        for group in groups:
-            await group.when().voter()
-        assert "ticket_expiring" not in remedies(0)
-        wall_clock, skipped = time.time, 810
-        stack.enter_context(patch.object(time, "time", lambda: wall_clock() + skipped))
+    for group in groups:
+        await group.when().voter()
+    assert "ticket_expiring" not in remedies(0)
+    wall_clock, skipped = time.time, 810
+    with patch.object(time, "time", lambda: wall_clock() + skipped):
         await until(lambda: "ticket_expiring" in remedies(0) and "ticket_expiring" in remedies(2))
         assert 0 < _time_left(report_of(groups[0]), "ticket") < 200
         skipped += 200

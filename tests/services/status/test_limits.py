@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik import Machine, Operator, Table, backfill, command, errors
+from mosaik import Machine, Table, backfill, command, errors
 from mosaik._system.limits import count_open_files
 from mosaik.cli.cluster.status import _find_obstacle
-from mosaik.config import ClientsSection
+from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
 from mosaik.groups import LimitReport, manager
 from mosaik.machines import Counter
@@ -23,12 +23,11 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
-from tests.client.member import KEY, member
 from tests.etcd.support import connect, etcd_address, with_front
-from tests.groups.upgrades.support import AnyGroup, Nodes
+from tests.groups.upgrades.support import Nodes
 from tests.monitoring.metrics import registry_of
 from tests.support.fakes import World
-from tests.support.members import Members
+from tests.support.members import SERVING, AnyGroup, Members, Settings
 from tests.support.probes import applier_of, replica_of, report_of
 from tests.waiting import until
 
@@ -67,6 +66,10 @@ class Reminders(Machine, name="reminders", version=3):
         raise ValueError(key, row)
 
 
+def serving_within(clients: ClientsSection) -> Settings:
+    return SERVING | Settings(network={"config": Config(clients=clients)})
+
+
 def usage(group: AnyGroup, name: str) -> tuple[int, int]:
     (found,) = (each for each in report_of(group).limits if each.name == name)
     return found.used, found.limit
@@ -78,94 +81,97 @@ def warned(group: AnyGroup) -> str:
 
 
 async def test_status_warns_of_timers_before_a_command_fails_and_until_they_are_gone(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(schedule, "MAX_SCHEDULED_BYTES", 105_000)
-    async with member(Reminders()) as (_, network, group):
-        warnings: list[bool] = []
-        for number in range(10):
-            await group.execute(Reminders.remind(number, "x" * 10_000))
-            warnings.append("(timer_bytes)" in warned(group))
-        assert warnings == [False] * 8 + [True] * 2
-        with pytest.raises(errors.CommandFailed, match="limit"):
-            await group.execute(Reminders.remind(10, "x" * 10_000))
-        value = registry_of(network).get_sample_value
-        labels = {"group": group.id.short, "limit": "timer_bytes"}
-        exported = value("mosaik_limit_used", labels), value("mosaik_limit_max", labels)
-        assert exported == usage(group, "timer_bytes")
-        assert value("mosaik_limit_used", {"group": "", "limit": "groups"}) == 1
-        await group.execute_many([Reminders.forget(0), Reminders.forget(1)])
-        assert not warned(group)
+    member = await members.start(**SERVING | Settings(machine=Reminders))
+    group = member.group
+    warnings: list[bool] = []
+    for number in range(10):
+        await group.execute(Reminders.remind(number, "x" * 10_000))
+        warnings.append("(timer_bytes)" in warned(group))
+    assert warnings == [False] * 8 + [True] * 2
+    with pytest.raises(errors.CommandFailed, match="limit"):
+        await group.execute(Reminders.remind(10, "x" * 10_000))
+    value = registry_of(member.network).get_sample_value
+    labels = {"group": group.id.short, "limit": "timer_bytes"}
+    exported = value("mosaik_limit_used", labels), value("mosaik_limit_max", labels)
+    assert exported == usage(group, "timer_bytes")
+    assert value("mosaik_limit_used", {"group": "", "limit": "groups"}) == 1
+    await group.execute_many([Reminders.forget(0), Reminders.forget(1)])
+    assert not warned(group)
 
 
-async def test_report_measures_backfills_schema_versions_and_revocations() -> None:
-    async with member(Reminders()) as (hub, network, group):
-        await group.execute_many([Reminders.note(1, ""), Reminders.start_check()])
-        async with Operator(
-            "app", bootstrap=network.addresses, key=KEY, transport=hub.bind
-        ) as operator:
-            await operator.revoke("web")
-        spec = machine_spec_codec.encode(applier_of(group).machine_spec)
-        names = "backfills", "schema_bytes", "machine_versions", "revoked_names"
-        assert [usage(group, name)[0] for name in names] == [1, len(spec), 3, 1]
+async def test_report_measures_backfills_schema_versions_and_revocations(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Reminders))
+    group = member.group
+    await group.execute_many([Reminders.note(1, ""), Reminders.start_check()])
+    async with member.operator() as operator:
+        await operator.revoke("web")
+    spec = machine_spec_codec.encode(applier_of(group).machine_spec)
+    names = "backfills", "schema_bytes", "machine_versions", "revoked_names"
+    assert [usage(group, name)[0] for name in names] == [1, len(spec), 3, 1]
 
 
-async def test_quota_warns_before_it_is_reached() -> None:
-    async with member(KeyValue()) as (_, _, group):
-        kv = KV(group)
-        await kv.set_quota(10_000)
-        codes: list[list[str]] = []
-        for key, size in ("a", 7000), ("b", 1000), ("c", 2000):
-            await kv.put(key, bytes(size))
-            codes.append([each.code for each in (await group.inspect()).problems])
-        assert codes == [[], ["limit_nearly_reached"], ["quota_reached"]]
-        obstacle = _find_obstacle(await group.inspect(), 1, 0)
-        assert obstacle is None, "a rolling restart brings more memory"
+async def test_quota_warns_before_it_is_reached(members: Members) -> None:
+    group = (await members.start(**SERVING | Settings(machine=KeyValue))).group
+    kv = KV(group)
+    await kv.set_quota(10_000)
+    codes: list[list[str]] = []
+    for key, size in ("a", 7000), ("b", 1000), ("c", 2000):
+        await kv.put(key, bytes(size))
+        codes.append([each.code for each in (await group.inspect()).problems])
+    assert codes == [[], ["limit_nearly_reached"], ["quota_reached"]]
+    obstacle = _find_obstacle(await group.inspect(), 1, 0)
+    assert obstacle is None, "a rolling restart brings more memory"
 
 
 async def test_status_warns_of_clients_and_counts_those_of_one_identity(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shared = SecretKey.generate()
-    async with member(Counter(), ClientsSection(max_clients=5)) as node, AsyncExitStack() as stack:
+    member = await members.start(**serving_within(ClientsSection(max_clients=5)))
+    async with AsyncExitStack() as stack:
         for identity in (shared, shared, None, None):
-            assert not warned(node.group)
-            client = await stack.enter_async_context(node.client(Counter(), identity=identity))
+            assert not warned(member.group)
+            client = await stack.enter_async_context(member.client(Counter(), identity=identity))
             await client.execute(Counter.Increment(1))
-        assert "at 4 of 5 (clients)" in warned(node.group)
-        assert usage(node.group, "identity_connections")[0] == 2
+        assert "at 4 of 5 (clients)" in warned(member.group)
+        assert usage(member.group, "identity_connections")[0] == 2
         monkeypatch.setattr(acceptor, "open_files_limit", lambda: 8)
-        assert usage(node.group, "clients") == (4, 4)
+        assert usage(member.group, "clients") == (4, 4)
 
 
-async def test_node_that_serves_no_clients_has_no_warning() -> None:
-    async with member(Counter(), ClientsSection(max_clients=0)) as node:
-        assert not warned(node.group)
+async def test_node_that_serves_no_clients_has_no_warning(members: Members) -> None:
+    member = await members.start(**serving_within(ClientsSection(max_clients=0)))
+    assert not warned(member.group)
 
 
-async def test_status_warns_of_the_watches_of_one_client() -> None:
-    async with (
-        member(KeyValue(), ClientsSection(max_requests=10)) as node,
-        node.client(KeyValue()) as client,
-    ):
+async def test_status_warns_of_the_watches_of_one_client(members: Members) -> None:
+    member = await members.start(
+        **serving_within(ClientsSection(max_requests=10)) | Settings(machine=KeyValue)
+    )
+    async with member.client(KeyValue()) as client:
         kv = KV(client)
         waits = [asyncio.ensure_future(anext(kv.watch(f"a/{n}", since=0))) for n in range(4)]
-        await until(lambda: "at 4 of 5 (client_watches)" in warned(node.group))
+        await until(lambda: "at 4 of 5 (client_watches)" in warned(member.group))
         for number in range(4):
             await kv.put(f"a/{number}", b"")
         await asyncio.gather(*waits)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows does not list open files")
-async def test_status_warns_of_open_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with member(Counter()) as node:
-        most = 2 * (count_open_files() or 0)
-        monkeypatch.setattr(manager, "open_files_limit", lambda: most)
-        assert not warned(node.group)
-        with ExitStack() as opened:
-            for _ in range(most // 2):
-                opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
-            assert "(open_files)" in warned(node.group)
+async def test_status_warns_of_open_files(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await members.start(**SERVING)
+    most = 2 * (count_open_files() or 0)
+    monkeypatch.setattr(manager, "open_files_limit", lambda: most)
+    assert not warned(member.group)
+    with ExitStack() as opened:
+        for _ in range(most // 2):
+            opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        assert "(open_files)" in warned(member.group)
 
 
 async def test_report_measures_the_etcd_port(members: Members) -> None:

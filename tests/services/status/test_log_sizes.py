@@ -39,7 +39,7 @@ async def test_status_shows_the_backend_and_size_of_each_member(members: Members
     sized = Sized()
     sized.may_answer.set()
     for storage in (sized, DictStore()):
-        await (await members.add(storage=storage)).start()
+        await members.start(storage=storage)
     async with watching(members):
         await asyncio.sleep(3)
         report = await first.group.inspect()

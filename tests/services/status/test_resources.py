@@ -9,21 +9,20 @@ from typing import Any
 
 import pytest
 
-from mosaik import GroupKey, Network
+from mosaik import ConsensusConfig, GroupKey
 from mosaik._system.disk_space import Volume, measure_volume
 from mosaik._system.memory import MemoryLimit
 from mosaik.cli.cluster.status import _find_obstacle
-from mosaik.groups import Group, ResourceReport
+from mosaik.groups import ResourceReport
 from mosaik.machines import KeyValue, Map
 from mosaik.machines.key_value import Put
 from mosaik.services.leadership import _is_ready
 from mosaik.services.status import resources
 from mosaik.services.status.build import describe_to_peer
-from tests.groups.counters import close_all
 from tests.monitoring.endpoint import Vault
-from tests.replica.snapshots.harness import QUICK, join, running
-from tests.services.status.reports import codes, report_with, three
-from tests.support.fakes import World
+from tests.replica.snapshots.harness import QUICK, running
+from tests.services.status.reports import STABLE, codes, report_with
+from tests.support.members import AnyGroup, Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -48,7 +47,7 @@ def use_volume(monkeypatch: pytest.MonkeyPatch, volume: Volume) -> None:
     monkeypatch.setattr(resources, "measure_volume", measure)
 
 
-def measured(group: Group[Any, Any, Any]) -> dict[str, ResourceReport]:
+def measured(group: AnyGroup) -> dict[str, ResourceReport]:
     return {each.kind: each for each in replica_of(group).state.resources()}
 
 
@@ -76,7 +75,7 @@ async def test_state_that_leaves_no_room_for_its_snapshot_is_reported(
     assert caplog.text.count("Memory is low") == 1
 
 
-async def room_after_overwrites(groups: list[Group[Any, Any, Any]]) -> int:
+async def room_after_overwrites(groups: list[AnyGroup]) -> int:
     """Overwrite one value with 2 MiB in each group, and return the MiB of disk that snapshots need."""
     for group in groups:
         await group.when().online()
@@ -86,7 +85,7 @@ async def room_after_overwrites(groups: list[Group[Any, Any, Any]]) -> int:
     return measured(groups[0])["disk"].snapshot_room // MIB
 
 
-async def measured_anew(group: Group[Any, Any, Any]) -> None:
+async def measured_anew(group: AnyGroup) -> None:
     earlier = measured(group).get("disk")
     await until(lambda: measured(group).get("disk") is not earlier)
 
@@ -96,14 +95,12 @@ async def test_log_that_no_snapshot_will_follow_needs_no_room(tmp_path: Path) ->
         assert await room_after_overwrites([group]) == 0
 
 
-async def test_logs_of_many_small_groups_do_not_add_up(tmp_path: Path) -> None:
-    async with Network("test", data_dir=tmp_path) as network:
-        stages = [network.groups().with_key(GroupKey.generate()) for _ in range(3)]
-        stored = [
-            it.with_state_machine(Map(str, bytes)).with_log_storage("sqlite") for it in stages
-        ]
-        groups = [each.with_consensus_config(QUICK).join() for each in stored]
-        assert await room_after_overwrites(groups) == 2
+async def test_logs_of_many_small_groups_do_not_add_up(members: Members) -> None:
+    members.defaults.update(Settings(machine=lambda: Map(str, bytes), consensus=QUICK))
+    first = await members.join(network={})
+    for _ in range(2):
+        await members.join(host=first.host, key=GroupKey.generate())
+    assert await room_after_overwrites(members.groups) == 2
 
 
 async def test_volume_without_inodes_is_reported_until_it_has_some(
@@ -118,7 +115,7 @@ async def test_volume_without_inodes_is_reported_until_it_has_some(
 
 
 async def test_disks_are_still_measured_while_the_share_of_the_backup_hangs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answers = threading.Event()
 
@@ -129,14 +126,18 @@ async def test_disks_are_still_measured_while_the_share_of_the_backup_hangs(
         return VOLUME._replace(device=2)
 
     monkeypatch.setattr(resources, "measure_volume", measure)
-    async with Network("test", data_dir=tmp_path / "data") as network:
-        stage = network.groups().with_key(GroupKey.generate()).with_backup(tmp_path.as_uri())
-        group = stage.with_state_machine(KeyValue()).with_log_storage("sqlite").join()
-        try:
-            await measured_anew(group)
-        finally:
-            answers.set()
-        await until(lambda: measured(group)["disk"].name == str(tmp_path))
+    member = await members.join(
+        network={},
+        machine=KeyValue,
+        consensus=ConsensusConfig(),
+        steps=lambda builder: builder.with_backup(tmp_path.as_uri()),
+    )
+    group = member.group
+    try:
+        await measured_anew(group)
+    finally:
+        answers.set()
+    await until(lambda: measured(group)["disk"].name == str(tmp_path))
 
 
 async def test_lmdb_map_is_reported_before_it_is_full(tmp_path: Path) -> None:
@@ -149,7 +150,7 @@ async def test_lmdb_map_is_reported_before_it_is_full(tmp_path: Path) -> None:
 
 
 async def test_each_volume_is_measured_and_only_that_of_the_snapshots_needs_room(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def measure(directory: Path) -> Volume:
         return VOLUME._replace(device=hash(directory.relative_to(tmp_path).parts[0]))
@@ -157,18 +158,23 @@ async def test_each_volume_is_measured_and_only_that_of_the_snapshots_needs_room
     monkeypatch.setattr(resources, "measure_volume", measure)
     (tmp_path / "log").mkdir()
     store, snapshots = f"sqlite://{tmp_path.as_uri()[7:]}/log/a.db", (tmp_path / "saved").as_uri()
-    async with (
-        Network("test", data_dir=tmp_path / "data") as network,
-        join(network, KeyValue(), store, url=snapshots) as group,
-    ):
-        await group.when().online()
-        await group.execute(Put("key", bytes(MIB)))
+    member = await members.start(
+        network={},
+        directory=tmp_path / "data",
+        machine=KeyValue,
+        storage=store,
+        consensus=QUICK,
+        snapshots={"url": snapshots},
+    )
+    await member.group.execute(Put("key", bytes(MIB)))
 
-        def rooms() -> dict[str, int]:
-            found = [each for each in network.monitor().status().resources if each.kind == "disk"]
-            return {Path(each.name).name: each.snapshot_room // MIB for each in found}
+    def rooms() -> dict[str, int]:
+        found = [
+            each for each in member.network.monitor().status().resources if each.kind == "disk"
+        ]
+        return {Path(each.name).name: each.snapshot_room // MIB for each in found}
 
-        await until(lambda: rooms() == {"data": 0, "log": 0, "saved": 1})
+    await until(lambda: rooms() == {"data": 0, "log": 0, "saved": 1})
 
 
 async def test_volume_that_hangs_stops_neither_the_group_nor_the_watch_of_memory(
@@ -192,17 +198,18 @@ async def test_volume_that_hangs_stops_neither_the_group_nor_the_watch_of_memory
         released.set()
 
 
-async def test_shortage_of_another_member_is_reported_but_holds_up_no_restart(world: World) -> None:
-    (_, _, leader), (node, _, short), _ = replicas = await three(world)
+async def test_shortage_of_another_member_is_reported_but_holds_up_no_restart(
+    members: Members,
+) -> None:
+    leader, short, _ = await members.form(3, **STABLE)
     low = ResourceReport(kind="memory", name="machine", size=9, available=1, is_low=True)
-    replica_of(short).state.resources = lambda: (low,)
-    report = await report_with(leader, codes)
+    replica_of(short.group).state.resources = lambda: (low,)
+    report = await report_with(leader.group, codes)
     assert [(each.code, each.peer) for each in report.problems] == [
-        ("member_resources_low", node.peer.hex())
+        ("member_resources_low", short.peer.hex())
     ]
     assert _find_obstacle(report, 3, 0) is None
-    assert _is_ready(describe_to_peer(replica_of(short)), 0), "leaders are still spread"
-    await close_all([group for _, _, group in replicas])
+    assert _is_ready(describe_to_peer(replica_of(short.group)), 0), "leaders are still spread"
 
 
 def test_warning_lasts_until_more_than_the_margin_is_back() -> None:
