@@ -1,4 +1,7 @@
-"""The timers of a `Machine`, and the log time in its queries."""
+"""The timers of a `Machine`, and the log time in its queries.
+
+Groups run in the simulator, which controls their clocks.
+"""
 
 from __future__ import annotations
 

@@ -19,10 +19,10 @@ from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
-from tests.client.member import member
 from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Account, Gauge, Ledger, on_thread
 from tests.planting import Change, edits, returns, skips
+from tests.support.members import SERVING, Members, Settings
 
 CONTAINERS: list[Any] = [
     [2, 1],
@@ -196,15 +196,15 @@ def test_results_do_not_share_what_a_frozen_record_caches() -> None:
     assert replicas.read(lambda it: it.a[1].words) == ["a", "b"]
 
 
-async def test_reset_and_restore_are_refused_on_the_instance_of_a_group() -> None:
+async def test_reset_and_restore_are_refused_on_the_instance_of_a_group(members: Members) -> None:
     ledger, empty = Ledger(), [*Ledger().snapshot()]
-    async with member(ledger) as node:
-        await node.group.execute(Ledger.run(["self.journal[0].cents = 7"]))
-        for call in ledger.reset, lambda: ledger.restore(empty):
-            with pytest.raises(ConfigError, match="would bypass the log"):
-                call()
-        assert ledger.journal[0].cents == 7
-        copy.deepcopy(ledger).reset()
+    member = await members.start(**SERVING | Settings(machine=ledger))
+    await member.group.execute(Ledger.run(["self.journal[0].cents = 7"]))
+    for call in ledger.reset, lambda: ledger.restore(empty):
+        with pytest.raises(ConfigError, match="would bypass the log"):
+            call()
+    assert ledger.journal[0].cents == 7
+    copy.deepcopy(ledger).reset()
 
 
 def test_command_may_read_a_default_on_the_class_unless_a_record_in_it_could_change() -> None:

@@ -1,4 +1,7 @@
-"""A group with changing leaders runs random programs as Python does, or refuses them without a trace."""
+"""A group with changing leaders runs random programs as Python does, or refuses them without a trace.
+
+It runs in the simulator, so that a seed repeats a failure.
+"""
 
 from collections import Counter
 from random import Random

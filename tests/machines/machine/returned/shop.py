@@ -1,15 +1,11 @@
 """A machine that returns, emits and raises what it does not store, and a member that is deployed again."""
 
 import sys
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
-from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-from mosaik import ConsensusConfig, Network
-from mosaik.transport import MemoryHub
-from tests.client.member import KEY, Member
+from mosaik import ConsensusConfig
 from tests.groups.upgrades.releases import Edit, release
+from tests.support.members import Member, Settings
 
 SOURCE = """
 from dataclasses import dataclass, field
@@ -98,20 +94,15 @@ def shop(*edits: Edit) -> Any:
     return release(*edits, source=SOURCE)
 
 
-@asynccontextmanager
-async def deployed(
-    machine: Any, directory: Path, *, auto_upgrade: bool = True
-) -> AsyncGenerator[Member]:
-    """Run the only member of a group on its data."""
-    hub = MemoryHub()
+DURABLE: Final = Settings(network={"name": "app"}, memory_links=True)
+
+
+async def deploy(member: Member, machine: Any, *, auto_upgrade: bool = True) -> None:
+    """Start the only member of a group on its data, with this code."""
     config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, auto_upgrade=auto_upgrade)
-    async with Network("app", transport=hub.bind, data_dir=directory) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(config)
-        async with builder.with_state_machine(machine()).with_log_storage("sqlite").join() as group:
-            await group.when().online()
-            if auto_upgrade:
-                await group.upgrade()
-            yield Member(hub, network, group)
+    await member.restart(machine=machine, consensus=config)
+    if auto_upgrade:
+        await member.group.upgrade()
 
 
 def names_of(machine: Any) -> dict[str, Any]:

@@ -1,6 +1,5 @@
 """A reader gets its own types, whichever side has changed `str` to a `StrEnum` or `dict` to a `Table`."""
 
-from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -10,8 +9,9 @@ from mosaik.machines.machine.returned.classes import Gaps
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import release
-from tests.machines.machine.returned.shop import deployed, names_of
+from tests.machines.machine.returned.shop import DURABLE, deploy, names_of
 from tests.planting import wraps
+from tests.support.members import Members
 
 SOURCE: Final = """
 from dataclasses import dataclass
@@ -91,9 +91,10 @@ def test_member_that_is_no_text_stays_unknown() -> None:
     assert type(seen[0][0]) is Unknown
 
 
-async def test_retry_under_new_code_gets_the_cached_result_with_members(tmp_path: Path) -> None:
-    async with deployed(OLD, tmp_path) as member:
-        await member.group.execute(OLD.sell(), idempotency_key="a")
-    async with deployed(NEW, tmp_path) as member:
-        applied = await member.group.execute(NEW.sell(), idempotency_key="a")
-        assert repr(applied.result) == repr(names_of(NEW)["values"]()[0])
+async def test_retry_under_new_code_gets_the_cached_result_with_members(members: Members) -> None:
+    member = await members.add(**DURABLE)
+    await deploy(member, OLD)
+    await member.group.execute(OLD.sell(), idempotency_key="a")
+    await deploy(member, NEW)
+    applied = await member.group.execute(NEW.sell(), idempotency_key="a")
+    assert repr(applied.result) == repr(names_of(NEW)["values"]()[0])

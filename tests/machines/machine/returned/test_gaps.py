@@ -1,7 +1,6 @@
 """A reader fills a missing field only with its recorded default, and refuses any other gap."""
 
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,19 +15,20 @@ from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
 from mosaik.machines.machine.returned.values import Returned
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
-from tests.client.member import member
 from tests.groups.upgrades.releases import Edit, release
 from tests.machines.machine.returned.shop import (
     DELETED,
+    DURABLE,
     RENAMED,
     RETIRED,
     UNMARKED,
-    deployed,
+    deploy,
     fee,
     names_of,
     shop,
 )
 from tests.planting import edits, returns, skips
+from tests.support.members import SERVING, Members, Settings
 
 FIRST = shop()
 
@@ -203,16 +203,18 @@ def test_planted_leader_that_does_not_wait_applies_what_old_members_cannot_read(
 
 
 async def test_planted_client_that_sends_anyway_loses_the_result(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     returns(Dispatcher._keep_readable, True).plant(monkeypatch)
-    async with member(FIRST()) as node, node.client((edited := shop(*UNMARKED))()) as client:
+    member = await members.start(**SERVING | Settings(machine=FIRST))
+    async with member.client((edited := shop(*UNMARKED))()) as client:
         with pytest.raises(ResultUnavailable, match=r"applied at index .*Receipt\.amount"):
             await client.execute(edited.pay(700))
 
 
-async def test_client_that_could_not_read_a_result_sends_nothing() -> None:
-    async with member(FIRST()) as node, node.client((edited := shop(*UNMARKED))()) as client:
+async def test_client_that_could_not_read_a_result_sends_nothing(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=FIRST))
+    async with member.client((edited := shop(*UNMARKED))()) as client:
         calls = client.execute(edited.run("self.paid = 1")), client.execute(edited.pay(700))
         await calls[0]
         with pytest.raises(VersionNotInForce, match=r'StoredAs\("total"\)'):
@@ -221,11 +223,13 @@ async def test_client_that_could_not_read_a_result_sends_nothing() -> None:
 
 
 @pytest.mark.slow
-async def test_old_client_is_refused_what_has_a_retired_field(tmp_path: Path) -> None:
+async def test_old_client_is_refused_what_has_a_retired_field(members: Members) -> None:
+    member = await members.add(**DURABLE)
     for machine in (FIRST, shop(*RETIRED)):
-        async with deployed(machine, tmp_path) as node:
-            await node.group.execute(machine.pay(700))
-    async with deployed(shop(*DELETED), tmp_path) as node, node.client(FIRST()) as client:
+        await deploy(member, machine)
+        await member.group.execute(machine.pay(700))
+    await deploy(member, shop(*DELETED))
+    async with member.client(FIRST()) as client:
         with pytest.raises(VersionNotInForce, match=r"not applied: .*Receipt\.total is retired"):
             await client.execute(FIRST.pay(1))
         with pytest.raises(CodecError, match=r"Receipt\.total is retired"):
@@ -240,15 +244,17 @@ async def test_old_client_is_refused_what_has_a_retired_field(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-async def test_cached_result_and_replayed_event_have_the_recorded_default(tmp_path: Path) -> None:
+async def test_cached_result_and_replayed_event_have_the_recorded_default(members: Members) -> None:
+    member = await members.add(**DURABLE)
     for machine in (FIRST, shop(*fee(5))):
-        async with deployed(machine, tmp_path) as node:
-            await node.group.execute(machine.pay(700), idempotency_key="paid")
-            with pytest.raises(Rejected):
-                await node.group.execute(machine.pay(2000), idempotency_key="declined")
+        await deploy(member, machine)
+        await member.group.execute(machine.pay(700), idempotency_key="paid")
+        with pytest.raises(Rejected):
+            await member.group.execute(machine.pay(2000), idempotency_key="declined")
     edited = shop(*fee(30))
-    async with deployed(edited, tmp_path) as node, node.client(edited()) as client:
-        for target in (node.group, client):
+    await deploy(member, edited)
+    async with member.client(edited()) as client:
+        for target in (member.group, client):
             applied = await target.execute(edited.pay(700), idempotency_key="paid")
             with pytest.raises(names_of(edited)["Declined"]) as raised:
                 await target.execute(edited.pay(2000), idempotency_key="declined")
@@ -258,17 +264,15 @@ async def test_cached_result_and_replayed_event_have_the_recorded_default(tmp_pa
 
 @pytest.mark.slow
 async def test_idle_client_learns_a_new_spec_before_its_command_is_applied(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
-    async with deployed(FIRST, tmp_path):
-        pass
+    member = await members.add(**DURABLE)
+    await deploy(member, FIRST)
     retired = shop(*RETIRED)
-    async with (
-        deployed(retired, tmp_path, auto_upgrade=False) as node,
-        node.client(FIRST()) as client,
-    ):
+    await deploy(member, retired, auto_upgrade=False)
+    async with member.client(FIRST()) as client:
         assert await client.query(FIRST.total()) == 0
-        await node.group.upgrade()
+        await member.group.upgrade()
         with pytest.raises(VersionNotInForce, match="the client could not read its result"):
             await client.execute(FIRST.pay(1))
 
@@ -303,13 +307,14 @@ class Shop(Machine, name="shop"):
 
 @pytest.mark.parametrize("is_client_older", [True, False])
 async def test_client_keeps_its_calls_and_its_type_across_a_change_from_str_to_an_enum(
-    tmp_path: Path, is_client_older: bool
+    members: Members, is_client_older: bool
 ) -> None:
+    member = await members.add(**DURABLE)
     old, new = release(source=TEXT), release(("Status = str", "Status = State"), source=TEXT)
-    member, caller = (new, old) if is_client_older else (old, new)
-    async with deployed(old, tmp_path):
-        pass
-    async with deployed(member, tmp_path) as node, node.client(caller()) as client:
+    served, caller = (new, old) if is_client_older else (old, new)
+    await deploy(member, old)
+    await deploy(member, served)
+    async with member.client(caller()) as client:
         status = names_of(caller)["Status"]("new")
         paid = await client.execute(caller.pay(status))
         assert repr(paid.result.status) == repr(await client.query(caller.last())) == repr(status)

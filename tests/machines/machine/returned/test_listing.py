@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from mosaik import Client
 from mosaik.coordination import watch
 from mosaik.errors import CodecError, CommandFailed, ConfigError, PermissionDenied, Rejected
 from mosaik.machines import KeyValue
@@ -14,11 +13,9 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.returned.classes import ReturnedClasses
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error
-from tests.client.member import member
 from tests.machines.machine.returned.shop import names_of, shop
 from tests.planting import edits, returns
-from tests.support.fakes import KEY
-from tests.support.members import Members
+from tests.support.members import SERVING, Members, Settings
 
 MORE = (
     "def receipt(",
@@ -81,9 +78,8 @@ async def test_group_sends_an_unlisted_rejection_as_a_plain_one_and_logs_the_lin
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader, follower, _ = await members.form(3, machine=SHOP)
-    world, statement = members.world, "raise Short(3)"
-    options: Any = {"bootstrap": leader.node.transport.addresses, "transport": world.hub.bind}
-    async with Client(world.network, machine=SHOP(), key=KEY, **options) as client:
+    statement = "raise Short(3)"
+    async with leader.client(SHOP()) as client:
         errors: Any = await asyncio.gather(
             follower.group.execute(SHOP.run(statement), idempotency_key="k"),
             follower.group.execute(SHOP.run(statement), idempotency_key="k"),
@@ -161,16 +157,17 @@ def test_invalid_listing_is_refused(edit: tuple[str, str], message: str) -> None
         shop(edit)
 
 
-async def test_command_with_unlisted_event_changes_nothing() -> None:
-    async with member(SHOP()) as node:
-        with pytest.raises(CommandFailed, match="Refund is not listed"):
-            await node.group.execute(SHOP.run("self.paid = 1; self.emit('a', Refund(1))"))
-        assert await node.group.query(SHOP.total()) == 0
+async def test_command_with_unlisted_event_changes_nothing(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=SHOP))
+    with pytest.raises(CommandFailed, match="Refund is not listed"):
+        await member.group.execute(SHOP.run("self.paid = 1; self.emit('a', Refund(1))"))
+    assert await member.group.query(SHOP.total()) == 0
 
 
-async def test_watch_checks_the_class_of_each_event() -> None:
+async def test_watch_checks_the_class_of_each_event(members: Members) -> None:
     classes = names_of(SHOP)
-    async with member(SHOP()) as node, node.client(SHOP()) as client:
+    member = await members.start(**SERVING | Settings(machine=SHOP))
+    async with member.client(SHOP()) as client:
         await client.execute(SHOP.run("self.emit('a', {'number': 1}); self.emit('b', receipt(5))"))
         events = watch(client, type=classes["Receipt"] | None, since=0)
         with pytest.raises(CodecError, match=r"'a' of revision .* it is a dict"):
@@ -180,7 +177,7 @@ async def test_watch_checks_the_class_of_each_event() -> None:
             watch(client, type=classes["Refund"])
 
 
-async def test_watch_of_key_value_names_the_other_watch() -> None:
-    async with member(KeyValue()) as node:
-        with pytest.raises(ConfigError, match=r"KV\.watch"):
-            watch(node.group)
+async def test_watch_of_key_value_names_the_other_watch(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    with pytest.raises(ConfigError, match=r"KV\.watch"):
+        watch(member.group)

@@ -19,7 +19,6 @@ from mosaik.machines.machine.sweeps.store import Sweep, sweeps_in
 from mosaik.storage.page_file import PageFile
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades import member_calls as group
-from tests.groups.upgrades.conftest import nodes
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
     Edit,
@@ -30,11 +29,10 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
-from tests.groups.upgrades.support import Nodes, record_without_sweeping
+from tests.groups.upgrades.support import on_sqlite, record_without_sweeping
 from tests.planting import Change, edits, skips
+from tests.support.members import Members, Settings
 from tests.waiting import until
-
-__all__ = ["nodes"]
 
 TABLE = "dict[str, Order] = {}", "Table[str, Order]"
 UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")
@@ -193,22 +191,23 @@ def test_bound_that_cannot_apply_fails_the_command() -> None:
 
 
 @pytest.mark.slow
-async def test_new_leader_continues_a_range_from_its_snapshot(nodes: Nodes) -> None:
+async def test_new_leader_continues_a_range_from_its_snapshot(
+    members: Members, tmp_path: Path
+) -> None:
     code = release(SEEN, TABLE, backfill("self.seen += key + ' '; 1 / (row.cents - 150)"))
-    await nodes.form(code(), code(), code())
-    old, new, _ = await nodes.by_role()
+    old, new, _ = await members.form(3, **on_sqlite(tmp_path) | Settings(machine=code))
     await group.run(old, FILL.format(300))
     await group.run(old, start("start='0100', stop='0200'"))
     await until(lambda: old.machine.seen.endswith("0149 "))
     await new.group.query(code.read("0"))
     await new.group.snapshot()
-    await new.restart(code())
+    await new.restart()
     await old.group.transfer_leadership(new.peer)
     assert [(it.done, it.total) for it in (await new.group.inspect()).sweeps] == [(50, 100)]
     await group.run(new, "self.orders['0150'].cents = 0")
     await new.group.timers.retry("k")
-    await until(lambda: all(each.machine.limit == 11 for each in nodes))
-    assert {each.machine.seen for each in nodes} == {"".join(f"0{it} " for it in range(100, 200))}
+    await until(lambda: all(each.machine.limit == 11 for each in members))
+    assert {each.machine.seen for each in members} == {"".join(f"0{it} " for it in range(100, 200))}
 
 
 # -- costs ------------------------------------------------------------------------------------------

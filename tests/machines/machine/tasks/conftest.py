@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import on_sqlite
 from tests.machines.machine.tasks.support import SCRIPT
-from tests.support.fakes import World
+from tests.support.members import Members
 
 
 @pytest.fixture(autouse=True)
@@ -15,5 +15,6 @@ def empty_script() -> None:
 
 
 @pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
-    return Nodes(world, tmp_path)
+def members(members: Members, tmp_path: Path) -> Members:
+    members.defaults.update(on_sqlite(tmp_path))
+    return members

@@ -23,12 +23,12 @@ from mosaik.machines.machine.tasks.commands import (
 from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore, _index_rows
 from mosaik.schema.calls.limit import MAX_VALUES
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.bank import FAULTS, Bank
 from tests.machines.machine.tasks.leader_log import Log
 from tests.machines.machine.tasks.support import SCRIPT, Office, tick
 from tests.planting import Change, edits, returns, skips
 from tests.replica.troubles import problems_of
+from tests.support.members import Members
 from tests.waiting import until
 
 
@@ -432,22 +432,24 @@ def test_failed_on_failure_of_a_periodic_task_leaves_room_for_other_tasks(
     assert [it.state for it in fail_audit().tasks.list()] == ["paused", "failed"]
 
 
-async def test_status_shows_a_failed_on_failure_until_a_retry_has_applied_it(nodes: Nodes) -> None:
+async def test_status_shows_a_failed_on_failure_until_a_retry_has_applied_it(
+    members: Members,
+) -> None:
     def body(_: TaskRun) -> None:
         raise OSError("x")
 
-    (node,) = await nodes.form(Bank())
-    runner = runner_of(node.machine)
+    member = await members.start(machine=Bank)
+    runner = runner_of(member.machine)
     assert runner is not None
     SCRIPT.bodies["a"] = body
     FAULTS.append(KeyError("bug"))
-    await node.group.execute(Bank.order("a"))
+    await member.group.execute(Bank.order("a"))
     await until(lambda: TaskStore(runner.rows).count_failed())
-    assert "task_failed" in await problems_of(node.group)
-    assert await node.group.tasks.retry(state="failed") == 1
-    await until(lambda: node.machine.finished)
-    assert (SCRIPT.labels, node.machine.finished) == (["a"], ["a: OSError: x"])
-    assert "task_failed" not in await problems_of(node.group)
+    assert "task_failed" in await problems_of(member.group)
+    assert await member.group.tasks.retry(state="failed") == 1
+    await until(lambda: member.machine.finished)
+    assert (SCRIPT.labels, member.machine.finished) == (["a"], ["a: OSError: x"])
+    assert "task_failed" not in await problems_of(member.group)
 
 
 def start_tick(log: Log, period_ms: int = 1000) -> FinishRun:

@@ -11,14 +11,15 @@ from mosaik.errors import AdditionNotInForce
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.replica.task_drain import TaskDrain
 from mosaik.services import leadership
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.bank import FAULTS, Bank
 from tests.machines.machine.tasks.support import SCRIPT, Office
 from tests.planting import Change, edits, returns
+from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, port_of, replica_of
 from tests.waiting import until
 
-Move = Callable[[list[Node]], Awaitable[object]]
+Move = Callable[[list[Member]], Awaitable[object]]
 
 
 async def slow_body(run: TaskRun) -> Any:
@@ -31,43 +32,45 @@ async def slow_body(run: TaskRun) -> Any:
     return Office.done("slow")
 
 
-async def start_slow_task(nodes: Nodes, task_grace_period: float = 60) -> list[Node]:
-    await nodes.form(Office(), Office(), Office(), task_grace_period=task_grace_period)
+async def start_slow_task(members: Members, task_grace_period: float = 60) -> list[Member]:
+    await members.form(
+        3, machine=Office, consensus=CONSENSUS | {"task_grace_period": task_grace_period}
+    )
     SCRIPT.bodies["slow"] = slow_body
-    await nodes[0].group.execute(Office.add("slow"))
+    await members[0].group.execute(Office.add("slow"))
     await until(lambda: SCRIPT.runs)
-    return await nodes.by_role()
+    return await members.leader_first()
 
 
-async def start_all(nodes: list[Node]) -> None:
-    await asyncio.gather(*(node.start(Office()).when().online() for node in nodes))
+async def start_all(members: list[Member]) -> None:
+    await asyncio.gather(*(member.start() for member in members))
 
 
-async def stop_of_all(nodes: list[Node]) -> None:
-    await asyncio.gather(*(node.group.close() for node in nodes))
-    await start_all(nodes[1:])
+async def stop_of_all(members: list[Member]) -> None:
+    await asyncio.gather(*(member.stop() for member in members))
+    await start_all(members[1:])
 
 
-async def stop_of_followers_first(nodes: list[Node]) -> None:
-    for node in reversed(nodes):
-        await node.group.close()
-    await start_all(nodes[1:])
+async def stop_of_followers_first(members: list[Member]) -> None:
+    for member in reversed(members):
+        await member.stop()
+    await start_all(members[1:])
 
 
-async def stop_of_leader(nodes: list[Node]) -> None:
-    await nodes[0].host.groups.close()
+async def stop_of_leader(members: list[Member]) -> None:
+    await members[0].node.groups.close()
 
 
-async def transfer(nodes: list[Node]) -> None:
-    await nodes[0].group.transfer_leadership()
+async def transfer(members: list[Member]) -> None:
+    await members[0].group.transfer_leadership()
 
 
-async def leave(nodes: list[Node]) -> None:
-    await nodes[0].group.leave()
+async def leave(members: list[Member]) -> None:
+    await members[0].group.leave()
 
 
-async def purge(nodes: list[Node]) -> None:
-    await nodes[0].group.purge()
+async def purge(members: list[Member]) -> None:
+    await members[0].group.purge()
 
 
 MOVES: Final = (
@@ -84,32 +87,35 @@ BUGS: Final[dict[Move, Change]] = {
 }
 
 
-async def runs_across(move: Move, nodes: list[Node]) -> list[tuple[str, int]]:
-    await move(nodes)
-    await until(lambda: {"slow", "next"} <= {*nodes[1].machine.finished})
+async def runs_across(move: Move, members: list[Member]) -> list[tuple[str, int]]:
+    await move(members)
+    await until(lambda: {"slow", "next"} <= {*members[1].machine.finished})
     return [(label, run.attempt) for label, run in SCRIPT.runs]
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("move", MOVES)
-async def test_running_task_uses_its_group_and_is_not_repeated(move: Move, nodes: Nodes) -> None:
-    nodes[:] = await start_slow_task(nodes)
-    assert await runs_across(move, nodes) == [("slow", 1), ("next", 1)]
+async def test_running_task_uses_its_group_and_is_not_repeated(
+    move: Move, members: Members
+) -> None:
+    members[:] = await start_slow_task(members)
+    assert await runs_across(move, members) == [("slow", 1), ("next", 1)]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("move", BUGS)
 async def test_running_task_is_repeated_with_planted_bug(
-    move: Move, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    move: Move, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     BUGS[move].plant(monkeypatch)
-    assert ("slow", 2) in await runs_across(move, await start_slow_task(nodes))
+    assert ("slow", 2) in await runs_across(move, await start_slow_task(members))
 
 
-async def spreading_spares_a_task(nodes: Nodes, moment: str, patch: pytest.MonkeyPatch) -> None:
+async def spreading_spares_a_task(members: Members, moment: str, patch: pytest.MonkeyPatch) -> None:
     """Begin a task at a moment of a move. The leader must stay until the task has ended."""
-    await nodes.form(Office(), Office(), Office(), task_grace_period=0.2)
-    leader, target, _ = await nodes.by_role()
+    leader, target, _ = await members.form(
+        3, machine=Office, consensus=CONSENSUS | {"task_grace_period": 0.2}
+    )
     running, mover = replica_of(leader.group), leadership.LeaderMover(list)
     worker: Any = running.host.leader.task_runner
     may_end = asyncio.Event()
@@ -150,62 +156,62 @@ SPREADING_BUGS: Final = {
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("moment", SPREADING_BUGS)
 async def test_spreading_is_left_out_if_a_task_starts_after_the_decision(
-    moment: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    moment: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await spreading_spares_a_task(nodes, moment, monkeypatch)
+    await spreading_spares_a_task(members, moment, monkeypatch)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", SPREADING_BUGS)
 async def test_spreading_interrupts_a_task_with_planted_bug(
-    moment: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    moment: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     SPREADING_BUGS[moment].plant(monkeypatch)
     with pytest.raises(AssertionError, match="moved"):
-        await spreading_spares_a_task(nodes, moment, monkeypatch)
+        await spreading_spares_a_task(members, moment, monkeypatch)
 
 
 @pytest.mark.slow
-async def test_stop_of_all_hands_over_a_task_that_outlasts_the_period(nodes: Nodes) -> None:
-    nodes[:] = await start_slow_task(nodes, task_grace_period=0.2)
-    await stop_of_all(nodes)
+async def test_stop_of_all_hands_over_a_task_that_outlasts_the_period(members: Members) -> None:
+    members[:] = await start_slow_task(members, task_grace_period=0.2)
+    await stop_of_all(members)
     await until(lambda: len(SCRIPT.runs) == 2)
-    assert [(it.runs, it.lost_runs) for it in await nodes[1].group.tasks.list()] == [(2, 0)]
+    assert [(it.runs, it.lost_runs) for it in await members[1].group.tasks.list()] == [(2, 0)]
 
 
 @pytest.mark.slow
-async def test_resigning_leader_and_spare_follower_do_not_wait(nodes: Nodes) -> None:
-    leader, _, spare = await start_slow_task(nodes)
-    await spare.group.close()
+async def test_resigning_leader_and_spare_follower_do_not_wait(members: Members) -> None:
+    leader, _, spare = await start_slow_task(members)
+    await spare.stop()
     port_of(leader.group).resign()
     await until(lambda: len(SCRIPT.runs) == 2)
     assert SCRIPT.labels == ["slow", "slow"]
 
 
 @pytest.mark.slow
-async def test_rejection_during_the_wait_is_final(nodes: Nodes) -> None:
+async def test_rejection_during_the_wait_is_final(members: Members) -> None:
     async def reject_later(_: TaskRun) -> None:
         await until(lambda: worker._is_closing)
         raise Rejected("no")
 
-    (node,) = await nodes.form(Office(), task_grace_period=60)
-    worker: Any = machine_host_of(node.group).leader.task_runner
+    member = await members.start(machine=Office, consensus=CONSENSUS | {"task_grace_period": 60})
+    worker: Any = machine_host_of(member.group).leader.task_runner
     SCRIPT.bodies["a"] = reject_later
-    await node.group.execute(Office.add("a"))
+    await member.group.execute(Office.add("a"))
     await until(lambda: SCRIPT.runs)
-    group = await node.restart(Office())
+    group = await member.restart()
     assert [(it.state, it.runs) for it in await group.tasks.list()] == [("failed", 1)]
 
 
-async def test_stop_hands_over_a_command_that_waits_for_the_rollout(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Bank(), task_grace_period=1000)
+async def test_stop_hands_over_a_command_that_waits_for_the_rollout(members: Members) -> None:
+    member = await members.start(machine=Bank, consensus=CONSENSUS | {"task_grace_period": 1000})
     SCRIPT.bodies["a"] = lambda _: Bank.settle("paid")
     FAULTS[:] = [AdditionNotInForce("wait") for _ in range(1000)]
-    await node.group.execute(Bank.order("a"))
+    await member.group.execute(Bank.order("a"))
     await until(lambda: len(FAULTS) < 1000)
     async with asyncio.timeout(30):
-        await node.group.close()
+        await member.stop()
     FAULTS.clear()
-    await node.start(Bank()).when().online()
-    await until(lambda: node.machine.finished == ["paid"])
+    await member.start()
+    await until(lambda: member.machine.finished == ["paid"])
     assert SCRIPT.labels == ["a"]

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from mosaik import TaskRun, command
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.support import SCRIPT, Office
-from tests.support.fakes import World
+from tests.support.members import Member, Members
 from tests.waiting import until
 
 
@@ -19,7 +19,7 @@ class LargerOffice(Office):
         self.finished.append(f"stamped {label}")
 
 
-async def lease_run(leader: Node, result: Callable[[], object]) -> asyncio.Event:
+async def lease_run(leader: Member, result: Callable[[], object]) -> asyncio.Event:
     """Leave a run on a former leader, with a second task in its queue. The event lets it return."""
     is_leased, may_return = asyncio.Event(), asyncio.Event()
 
@@ -39,15 +39,14 @@ async def lease_run(leader: Node, result: Callable[[], object]) -> asyncio.Event
 
 @pytest.mark.slow
 async def test_former_leader_that_is_cut_off_cancels_its_run_before_another_begins(
-    nodes: Nodes, world: World
+    members: Members,
 ) -> None:
-    await nodes.form(Office(), Office(), Office())
-    leader, other, _ = await nodes.by_role()
+    leader, other, _ = await members.form(3, machine=Office)
     await lease_run(leader, lambda: None)
     first = SCRIPT.runs[0][1]
     await asyncio.sleep(7)
     assert not first.is_cancelled
-    world.hub.isolate(leader.peer)
+    members.world.hub.isolate(leader.peer)
     await asyncio.sleep(7)
     assert first.is_cancelled
     assert not other.machine.finished
@@ -56,32 +55,33 @@ async def test_former_leader_that_is_cut_off_cancels_its_run_before_another_begi
 @pytest.mark.slow
 @pytest.mark.parametrize(("ends", "label"), [(True, "a"), (False, "again")])
 async def test_former_leader_that_stops_finishes_or_hands_over_its_run(
-    ends: bool, label: str, nodes: Nodes
+    ends: bool, label: str, members: Members
 ) -> None:
-    await nodes.form(Office(), Office(), Office(), task_grace_period=5)
-    leader, other, _ = await nodes.by_role()
+    leader, other, _ = await members.form(
+        3, machine=Office, consensus=CONSENSUS | {"task_grace_period": 5}
+    )
     may_return = await lease_run(leader, lambda: Office.done("a"))
     if ends:
         asyncio.get_running_loop().call_later(1, may_return.set)
-    await leader.group.close()
+    await leader.stop()
     await until(lambda: len(other.machine.finished) > 1, 5)
     assert other.machine.finished == [label, "next"]
 
 
 @pytest.mark.slow
 async def test_returned_command_that_the_next_leader_lacks_waits_for_the_rollout(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    await nodes.form(Office(), Office(), Office())
-    first, *others = nodes
-    await first.restart(LargerOffice())
-    leader, *_ = await nodes.by_role()
+    await members.form(3, machine=Office)
+    first, *others = members
+    await first.restart(machine=LargerOffice)
+    leader, *_ = await members.leader_first()
     await leader.group.transfer_leadership(first.peer)
     (await lease_run(first, lambda: LargerOffice.stamp("a"))).set()
     while not (await first.group.tasks.list())[0].has_returned:
         await asyncio.sleep(0.1)
-    for node in others:
-        await node.restart(LargerOffice())
+    for member in others:
+        await member.restart(machine=LargerOffice)
     await until(lambda: len(first.machine.finished) > 1, 30)
     assert first.machine.finished == ["stamped a", "next"]
     assert SCRIPT.labels == ["a", "next"]

@@ -3,17 +3,16 @@
 import asyncio
 import os
 import sys
-from collections.abc import AsyncIterator
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import pytest_asyncio
 from opentelemetry import trace
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network, Retry
+from mosaik import ConsensusConfig, Retry
 from mosaik._util.application import files_of_children
 from mosaik.errors import CodecError, ConfigError
 from mosaik.testing import MachineHarness
@@ -21,16 +20,23 @@ from tests.machines.machine.tasks import studio
 from tests.machines.machine.tasks.studio import Clerk, Invoice, NightlyStudio, Studio
 from tests.platforms import needs_posix
 from tests.process_table import running
+from tests.support.members import AnyGroup, Members, Settings
 from tests.waiting import until
 
 pytestmark = pytest.mark.real_time
 
-AnyGroup = Group[Any, Any, Any]
+
+@pytest.fixture
+def members(members: Members) -> Members:
+    members.defaults = Settings(network={"name": "studio"}, machine=Studio)
+    return members
+
+
 INVOICE: Final = Invoice(date(2026, 1, 2), Decimal("1.50"), {"paid"})
 
 
 @pytest_asyncio.fixture
-async def group() -> AsyncIterator[AnyGroup]:
+async def group(members: Members) -> AnyGroup:
     config = ConsensusConfig(
         bootstrap_expect=1,
         bootstrap_delay=0,
@@ -38,11 +44,7 @@ async def group() -> AsyncIterator[AnyGroup]:
         query_timeout=60,
         task_grace_period=0,
     )
-    async with Network("studio") as network:
-        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
-        async with builder.with_state_machine(Studio()).join() as joined:
-            await joined.when().online()
-            yield joined
+    return (await members.start(directory=None, storage=None, consensus=config)).group
 
 
 async def notes_when_done(group: AnyGroup) -> list[str]:
@@ -145,14 +147,11 @@ async def test_child_continues_the_trace_and_ends_with_its_group(group: AnyGroup
 
 
 @pytest.mark.slow
-async def test_child_purges_the_group(tmp_path: Path) -> None:
+async def test_child_purges_the_group(members: Members) -> None:
     config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, forward_timeout=60)
-    async with Network("studio", data_dir=tmp_path) as network:
-        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
-        async with builder.with_state_machine(Studio()).with_log_storage("sqlite").join() as group:
-            await group.when().online()
-            await group.execute(Studio.order("purge"))
-            assert await notes_when_done(group) == ["purged on 1 member"]
+    group = (await members.start(consensus=config)).group
+    await group.execute(Studio.order("purge"))
+    assert await notes_when_done(group) == ["purged on 1 member"]
 
 
 @pytest.mark.slow

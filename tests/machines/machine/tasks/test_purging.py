@@ -15,9 +15,10 @@ from mosaik.machines.machine.tasks import lifecycle
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.services.purge.member import Purger
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.support import SCRIPT, Office
 from tests.planting import edits
+from tests.support.members import Member, Members, Settings
 from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
 
@@ -87,26 +88,25 @@ class Tidy(Office, tasks=[often, once]):
         once.enqueue()
 
 
-async def form(nodes: Nodes, count: int, grace: float = ENDLESS) -> list[Node]:
-    await nodes.form(*(Office() for _ in range(count)), task_grace_period=grace)
-    return await nodes.by_role()
+PATIENT: Final = Settings(machine=Office, consensus=CONSENSUS | {"task_grace_period": ENDLESS})
+IMPATIENT: Final = Settings(machine=Office, consensus=CONSENSUS | {"task_grace_period": 0.01})
 
 
-async def finished(node: Node, label: str = "purged") -> list[str]:
-    await until(lambda: label in node.machine.finished, 60)
-    labels: list[str] = node.machine.finished
+async def finished(member: Member, label: str = "purged") -> list[str]:
+    await until(lambda: label in member.machine.finished, 60)
+    labels: list[str] = member.machine.finished
     return labels
 
 
-async def failed(node: Node) -> Any:
+async def failed(member: Member) -> Any:
     async with asyncio.timeout(120):
-        while not (tasks := await node.group.tasks.list(state="failed")):
+        while not (tasks := await member.group.tasks.list(state="failed")):
             await asyncio.sleep(0.1)
     return tasks[0]
 
 
-async def run_once(nodes: Nodes, count: int) -> None:
-    leader, *_ = await form(nodes, count)
+async def run_once(members: Members, count: int) -> None:
+    leader, *_ = await members.form(count, **PATIENT)
     SCRIPT.bodies["a"] = delete_and_purge
     await leader.group.execute(Office.add("a"))
     await until(lambda: "purged" in leader.machine.finished or len(SCRIPT.runs) > 1, 60)
@@ -117,9 +117,9 @@ async def run_once(nodes: Nodes, count: int) -> None:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("count", [1, 3])
 async def test_task_that_deletes_and_purges_runs_once_and_begins_one_purge(
-    count: int, nodes: Nodes, purges: set[int]
+    count: int, members: Members, purges: set[int]
 ) -> None:
-    await run_once(nodes, count)
+    await run_once(members, count)
     assert len(purges) == 1
 
 
@@ -133,16 +133,16 @@ LEASE_BUGS: Final = {
 @pytest.mark.usefixtures("short_lease")
 @pytest.mark.parametrize("bug", LEASE_BUGS)
 async def test_purging_task_is_repeated_with_planted_bug(
-    bug: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    bug: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     LEASE_BUGS[bug].plant(monkeypatch)
     with pytest.raises(AssertionError, match="repeated"):
-        await run_once(nodes, 3)
+        await run_once(members, 3)
 
 
 @pytest.mark.slow
-async def test_each_call_of_concurrent_callers_gets_a_later_purge(nodes: Nodes) -> None:
-    leader, follower, _ = await form(nodes, 3)
+async def test_each_call_of_concurrent_callers_gets_a_later_purge(members: Members) -> None:
+    leader, follower, _ = await members.form(3, **PATIENT)
     calls: list[tuple[int, int]] = []
 
     async def check(group: Any) -> None:
@@ -162,9 +162,9 @@ async def test_each_call_of_concurrent_callers_gets_a_later_purge(nodes: Nodes) 
     assert SCRIPT.labels == ["a", "b"]
 
 
-async def runs_during_long_turn(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+async def runs_during_long_turn(members: Members, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Keep the former leader in its turn beyond the lease and the timeout, and block its renewals."""
-    leader, *_ = await form(nodes, 3)
+    leader, *_ = await members.form(3, **PATIENT)
     turns, proceed = Turns(monkeypatch), asyncio.Event()
     may_claim = Purger._may_claim
     worker: Any = machine_host_of(leader.group).leader.task_runner
@@ -205,9 +205,9 @@ async def runs_during_long_turn(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.slow
 @pytest.mark.usefixtures("short_lease")
 async def test_long_purge_delays_no_task_and_outlasts_lease_and_timeout(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert await runs_during_long_turn(nodes, monkeypatch) == ["a", "other"]
+    assert await runs_during_long_turn(members, monkeypatch) == ["a", "other"]
 
 
 LONG_TURN_BUGS: Final = {
@@ -222,24 +222,24 @@ LONG_TURN_BUGS: Final = {
 @pytest.mark.usefixtures("short_lease")
 @pytest.mark.parametrize("bug", LONG_TURN_BUGS)
 async def test_long_purge_repeats_task_with_planted_bug(
-    bug: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    bug: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     LONG_TURN_BUGS[bug].plant(monkeypatch)
-    assert (await runs_during_long_turn(nodes, monkeypatch)).count("a") > 1
+    assert (await runs_during_long_turn(members, monkeypatch)).count("a") > 1
 
 
 async def purges_after_restart(
-    body: Any, nodes: Nodes, purges: set[int], patch: pytest.MonkeyPatch
+    body: Any, members: Members, purges: set[int], patch: pytest.MonkeyPatch
 ) -> int:
-    (node,) = await form(nodes, 1, grace=0.01)
+    member = await members.start(**IMPATIENT)
     turns = Turns(patch)
     SCRIPT.bodies["a"] = body
-    await node.group.execute(Office.add("a"))
+    await member.group.execute(Office.add("a"))
     await until(lambda: turns.waiting)
-    await node.group.close()
+    await member.stop()
     turns.may_end.set()
-    await node.start(Office()).when().online()
-    await finished(node)
+    await member.start()
+    await finished(member)
     assert SCRIPT.labels == ["a", "a"]
     return len(purges)
 
@@ -247,25 +247,25 @@ async def purges_after_restart(
 @pytest.mark.slow
 @pytest.mark.parametrize(("body", "count"), [(purge, 1), (delete_and_purge, 2)])
 async def test_rerun_joins_its_purge_unless_it_has_changed_data(
-    body: Any, count: int, nodes: Nodes, purges: set[int], monkeypatch: pytest.MonkeyPatch
+    body: Any, count: int, members: Members, purges: set[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert await purges_after_restart(body, nodes, purges, monkeypatch) == count
+    assert await purges_after_restart(body, members, purges, monkeypatch) == count
 
 
 @pytest.mark.slow
 async def test_rerun_that_has_deleted_joins_with_planted_bug(
-    nodes: Nodes, purges: set[int], monkeypatch: pytest.MonkeyPatch
+    members: Members, purges: set[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def constant(_: object) -> str:
         return "unchanged"
 
     monkeypatch.setattr(worker_module, "data_stamp", constant)
-    assert await purges_after_restart(delete_and_purge, nodes, purges, monkeypatch) == 1
+    assert await purges_after_restart(delete_and_purge, members, purges, monkeypatch) == 1
 
 
 @pytest.mark.slow
 async def test_rerun_does_not_join_a_purge_whose_call_has_returned(
-    nodes: Nodes, purges: set[int]
+    members: Members, purges: set[int]
 ) -> None:
     async def body(run: TaskRun) -> Any:
         if run.attempt == 1:
@@ -274,18 +274,20 @@ async def test_rerun_does_not_join_a_purge_whose_call_has_returned(
             await asyncio.Event().wait()
         return await purge(run)
 
-    (node,) = await form(nodes, 1, grace=0.01)
+    member = await members.start(**IMPATIENT)
     SCRIPT.bodies["a"] = body
-    await node.group.execute(Office.add("a"))
-    await finished(node, "deleted")
-    await node.restart(Office())
-    await finished(node)
+    await member.group.execute(Office.add("a"))
+    await finished(member, "deleted")
+    await member.restart()
+    await finished(member)
     assert len(purges) == 2
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("short_lease")
-async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(nodes: Nodes) -> None:
+async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(
+    members: Members,
+) -> None:
     async def body(run: TaskRun) -> Any:
         if run.attempt == 1:
             await run.group.transfer_leadership()
@@ -293,7 +295,7 @@ async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(node
             await asyncio.Event().wait()
         return Office.done("again")
 
-    leader, follower, _ = await form(nodes, 3)
+    leader, follower, _ = await members.form(3, **PATIENT)
     SCRIPT.bodies["a"] = body
     await leader.group.execute(Office.add("a"))
     await finished(follower, "again")
@@ -301,13 +303,13 @@ async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(node
 
 
 @pytest.mark.slow
-async def test_run_on_former_leader_can_be_cancelled(nodes: Nodes) -> None:
+async def test_run_on_former_leader_can_be_cancelled(members: Members) -> None:
     async def body(run: TaskRun) -> None:
         await run.group.transfer_leadership()
         await run.group.tasks.cancel(id=run.id)
         await asyncio.Event().wait()
 
-    leader, *_ = await form(nodes, 3)
+    leader, *_ = await members.form(3, **PATIENT)
     SCRIPT.bodies["a"] = body
     await leader.group.execute(Office.add("a", queue="q"))
     await leader.group.execute(Office.add("next", queue="q"))
@@ -318,15 +320,15 @@ async def test_run_on_former_leader_can_be_cancelled(nodes: Nodes) -> None:
 
 @pytest.mark.slow
 async def test_incomplete_purge_fails_task_at_once_and_retry_begins_another(
-    nodes: Nodes, purges: set[int]
+    members: Members, purges: set[int]
 ) -> None:
-    leader, _, absent = await form(nodes, 3)
-    await absent.group.close()
+    leader, _, absent = await members.form(3, **PATIENT)
+    await absent.stop()
     SCRIPT.bodies["a"] = purge
     await leader.group.execute(Office.add("a"))
     report = await failed(leader)
     assert (report.runs, report.error.partition(":")[0]) == (1, "PurgeIncomplete")
-    await absent.start(Office()).when().online()
+    await absent.start()
     await leader.group.tasks.retry(id=report.id)
     await finished(leader)
     assert len(purges) == 2
@@ -334,55 +336,59 @@ async def test_incomplete_purge_fails_task_at_once_and_retry_begins_another(
 
 @pytest.mark.slow
 async def test_each_period_on_a_thread_or_the_loop_begins_its_own_purge(
-    nodes: Nodes, purges: set[int]
+    members: Members, purges: set[int]
 ) -> None:
     def blocking(run: Any) -> Any:
         run.group.purge()
         return Office.done("thread")
 
     SCRIPT.bodies["chore"] = blocking
-    (node,) = await nodes.form(Tidy(), task_grace_period=ENDLESS)
-    await node.group.execute(Office.add("chore"))
-    await until(lambda: node.machine.finished.count("purged") > 1, 60)
-    await node.group.tasks.pause("often")
-    await until(lambda: len(node.machine.finished) == len(SCRIPT.runs), 60)
-    assert "thread" in node.machine.finished
+    member = await members.start(machine=Tidy, consensus=CONSENSUS | {"task_grace_period": ENDLESS})
+    await member.group.execute(Office.add("chore"))
+    await until(lambda: member.machine.finished.count("purged") > 1, 60)
+    await member.group.tasks.pause("often")
+    await until(lambda: len(member.machine.finished) == len(SCRIPT.runs), 60)
+    assert "thread" in member.machine.finished
     assert len(purges) == len(SCRIPT.runs)
 
 
 @pytest.mark.slow
-async def test_task_that_was_cancelled_and_has_not_stopped_fails_the_purge(nodes: Nodes) -> None:
+async def test_task_that_was_cancelled_and_has_not_stopped_fails_the_purge(
+    members: Members,
+) -> None:
     async def body(_: TaskRun) -> None:
         with suppress(asyncio.CancelledError):
             await may_end.wait()
         await may_end.wait()
 
-    (node,) = await form(nodes, 1)
+    member = await members.start(**PATIENT)
     may_end = asyncio.Event()
     SCRIPT.bodies["a"] = body
-    await node.group.execute(Office.add("a", key="k"))
+    await member.group.execute(Office.add("a", key="k"))
     await until(lambda: SCRIPT.runs)
-    await node.group.execute(Office.drop("k"))
-    (obstacle,) = (await node.group.purge()).obstacles
+    await member.group.execute(Office.drop("k"))
+    (obstacle,) = (await member.group.purge()).obstacles
     may_end.set()
     assert obstacle.startswith("cancelled tasks of job")
 
 
 @pytest.mark.slow
-async def test_task_without_data_whose_purge_failed_does_not_fail_later_ones(nodes: Nodes) -> None:
+async def test_task_without_data_whose_purge_failed_does_not_fail_later_ones(
+    members: Members,
+) -> None:
     async def incomplete(_: TaskRun) -> None:
         raise PurgeIncomplete("a member is unavailable")
 
-    (node,) = await nodes.form(Tidy())
-    await node.group.tasks.pause("often")
+    member = await members.start(machine=Tidy)
+    await member.group.tasks.pause("often")
     SCRIPT.bodies["once"] = incomplete
-    await node.group.execute(Tidy.tidy_up())
-    await failed(node)
-    assert (await node.group.purge()).is_complete
+    await member.group.execute(Tidy.tidy_up())
+    await failed(member)
+    assert (await member.group.purge()).is_complete
 
 
-async def test_task_cannot_leave(nodes: Nodes) -> None:
-    (node,) = await form(nodes, 1)
+async def test_task_cannot_leave(members: Members) -> None:
+    member = await members.start(**PATIENT)
     errors: list[BaseException | None] = []
 
     async def body(run: TaskRun) -> None:
@@ -391,7 +397,7 @@ async def test_task_cannot_leave(nodes: Nodes) -> None:
         )
 
     SCRIPT.bodies["a"] = body
-    await node.group.execute(Office.add("a"))
+    await member.group.execute(Office.add("a"))
     await until(lambda: errors)
     assert "cannot make its node leave" in str(errors[0])
 

@@ -6,7 +6,7 @@ import os
 import py_compile
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from importlib.machinery import ExtensionFileLoader, SourceFileLoader
 from pathlib import Path
 from typing import Any, Final
@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 import pytest_asyncio
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Group
 from mosaik._util.code_files import Baseline, CodeFiles, Release
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.base import runner_of
@@ -24,6 +24,7 @@ from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.testing import MachineHarness
 from tests.planting import Change, edits
 from tests.platforms import needs_posix
+from tests.support.members import Members, Settings
 
 pytestmark = [pytest.mark.real_time, needs_posix("symbolic links")]
 
@@ -119,19 +120,15 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Application:
 
 
 @pytest_asyncio.fixture
-async def app(files: Application) -> AsyncIterator[Application]:
+async def app(files: Application, members: Members) -> Application:
     config = ConsensusConfig(
         bootstrap_expect=1, bootstrap_delay=0, forward_timeout=60, query_timeout=60
     )
-    async with Network("shop") as network:
-        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
-        files.machine = files.shop()
-        async with builder.with_state_machine(files.machine).join() as files.group:
-            await files.group.when().online()
-            await asyncio.gather(
-                *(it for it in asyncio.all_tasks() if it.get_name() == "mosaik release")
-            )
-            yield files
+    members.defaults = Settings(network={"name": "shop"}, directory=None, storage=None)
+    member = await members.start(machine=files.shop, consensus=config)
+    files.machine, files.group = member.machine, member.group
+    await asyncio.gather(*(it for it in asyncio.all_tasks() if it.get_name() == "mosaik release"))
+    return files
 
 
 def edit_helper(app: Application) -> None:

@@ -15,121 +15,114 @@ from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from mosaik.replica.bonds.quiescence import Quiescence
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, refuse
 from tests.planting import Change, edits, returns, skips
-from tests.support.fakes import World
+from tests.support.members import Member, Members
 from tests.support.probes import driver_of, machine_host_of
 from tests.waiting import leave_time, until
 
-Scenario = Callable[[World, Nodes], Awaitable[None]]
+Scenario = Callable[[Members], Awaitable[None]]
 
 
-def tasks_of(node: Node) -> list[TaskState]:
-    runner = runner_of(node.machine)
+def tasks_of(member: Member) -> list[TaskState]:
+    runner = runner_of(member.machine)
     assert runner is not None
     return [*TaskStore(runner.rows).all()]
 
 
-async def form_three(nodes: Nodes) -> list[Node]:
-    await nodes.form(Office(), Office(), Office())
-    return await nodes.by_role()
-
-
-async def start_endless(node: Node) -> TaskRun:
+async def start_endless(member: Member) -> TaskRun:
     SCRIPT.bodies["endless"] = lambda _: asyncio.Event().wait()
-    await node.group.execute(Office.add("endless", key="k", queue="q"))
+    await member.group.execute(Office.add("endless", key="k", queue="q"))
     await until(lambda: SCRIPT.runs)
     return SCRIPT.runs[0][1]
 
 
-async def nothing_runs_before_its_start_is_committed(world: World, nodes: Nodes) -> None:
-    leader, follower, _ = await form_three(nodes)
+async def nothing_runs_before_its_start_is_committed(members: Members) -> None:
+    leader, follower, _ = await members.form(3, machine=Office)
     await leader.group.execute(Office.add("a", after=0.5))
-    world.hub.isolate(leader.peer)
+    members.world.hub.isolate(leader.peer)
     lost = leader.group.feed(Office.add("lost"))
     await until(lambda: follower.machine.finished)
     lost.cancel()
     assert SCRIPT.labels == ["a"]
 
 
-async def deposed_leader_cancels_its_run_and_the_next_repeats_it(
-    world: World, nodes: Nodes
-) -> None:
-    leader, follower, _ = await form_three(nodes)
+async def deposed_leader_cancels_its_run_and_the_next_repeats_it(members: Members) -> None:
+    leader, follower, _ = await members.form(3, machine=Office)
     first = await start_endless(leader)
     SCRIPT.bodies.clear()
-    world.hub.isolate(leader.peer)
+    members.world.hub.isolate(leader.peer)
     await until(lambda: follower.machine.finished and not leader.group.is_leader)
     assert [(run.id, run.attempt) for _, run in SCRIPT.runs] == [(first.id, 1), (first.id, 2)]
     assert first.is_cancelled
 
 
-async def transfer_is_free_and_a_followers_restart_disturbs_nothing(_: World, nodes: Nodes) -> None:
-    leader, follower, other = await form_three(nodes)
+async def transfer_is_free_and_a_followers_restart_disturbs_nothing(members: Members) -> None:
+    leader, follower, other = await members.form(3, machine=Office)
     first = await start_endless(leader)
-    await other.restart(Office())
+    await other.restart()
     assert not first.is_cancelled
     await leader.group.transfer_leadership(follower.peer)
     await until(lambda: len(SCRIPT.runs) == 2)
     assert [(it.failures, it.lost_runs) for it in tasks_of(follower)] == [(0, 0)]
 
 
-async def close_lets_short_runs_finish_and_hands_over_the_rest(_: World, nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office())
-    await start_endless(node)
+async def close_lets_short_runs_finish_and_hands_over_the_rest(members: Members) -> None:
+    member = await members.start(machine=Office)
+    await start_endless(member)
     SCRIPT.bodies["short"] = lambda _: asyncio.sleep(0.2)
-    await node.group.execute(Office.add("short"))
+    await member.group.execute(Office.add("short"))
     await until(lambda: len(SCRIPT.runs) == 2)
-    await node.restart(Office())
+    await member.restart()
     await until(lambda: len(SCRIPT.runs) >= 3)
-    assert [(it.runs, it.failures, it.lost_runs) for it in tasks_of(node)] == [(2, 0, 0)]
+    assert [(it.runs, it.failures, it.lost_runs) for it in tasks_of(member)] == [(2, 0, 0)]
 
 
-async def safe_mode_holds_tasks(_: World, nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office(), safe_mode=True)
-    await node.group.execute(Office.add("a"))
+async def safe_mode_holds_tasks(members: Members) -> None:
+    member = await members.start(machine=Office, consensus=CONSENSUS | {"safe_mode": True})
+    await member.group.execute(Office.add("a"))
     await leave_time(1)
     assert not SCRIPT.runs
-    await node.restart(Office(), safe_mode=False)
-    await until(lambda: node.machine.finished)
+    await member.restart(consensus=CONSENSUS | {"safe_mode": False})
+    await until(lambda: member.machine.finished)
 
 
-async def thread_that_outlives_its_timeout_keeps_its_slot(_: World, nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office())
+async def thread_that_outlives_its_timeout_keeps_its_slot(members: Members) -> None:
+    member = await members.start(machine=Office)
     release = threading.Event()
     SCRIPT.bodies["chore"] = lambda run: release.wait() and Office.done(str(run.attempt))
     try:
-        await node.group.execute(Office.add("chore"))
-        await until(lambda: tasks_of(node)[0].error.startswith("TimeoutError"))
+        await member.group.execute(Office.add("chore"))
+        await until(lambda: tasks_of(member)[0].error.startswith("TimeoutError"))
         await leave_time(0.5)
         assert [run.is_cancelled for _, run in SCRIPT.runs] == [True]
         await leave_time(3)
-        problems = {each.code: each for each in (await node.group.inspect()).problems}
+        problems = {each.code: each for each in (await member.group.inspect()).problems}
         assert "task chore" in problems["task_hung"].message
         assert "process=True" in problems["task_hung"].remedy
     finally:
         release.set()
-    await until(lambda: not tasks_of(node))
-    assert node.machine.finished == ["2"]
-    assert "task_hung" not in str((await node.group.inspect()).problems)
+    await until(lambda: not tasks_of(member))
+    assert member.machine.finished == ["2"]
+    assert "task_hung" not in str((await member.group.inspect()).problems)
 
 
-async def cancelled_thread_keeps_its_queue_until_its_timeout(_: World, nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office())
+async def cancelled_thread_keeps_its_queue_until_its_timeout(members: Members) -> None:
+    member = await members.start(machine=Office)
     release = threading.Event()
     SCRIPT.bodies["chore"] = lambda _: release.wait() and None
     try:
-        await node.group.execute(Office.add_all(["chore", "next"], "q"))
+        await member.group.execute(Office.add_all(["chore", "next"], "q"))
         await until(lambda: SCRIPT.runs)
-        await node.group.tasks.cancel(id=SCRIPT.runs[0][1].id)
+        await member.group.tasks.cancel(id=SCRIPT.runs[0][1].id)
         await leave_time(1)
         assert SCRIPT.labels == ["chore"]
         await leave_time(4)
         assert SCRIPT.labels == ["chore", "next"]
     finally:
         release.set()
-    await until(lambda: node.machine.finished)
+    await until(lambda: member.machine.finished)
 
 
 RULES: Final[dict[Scenario, Change]] = {
@@ -153,98 +146,98 @@ RULES: Final[dict[Scenario, Change]] = {
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("scenario", RULES)
-async def test_rule_holds(scenario: Scenario, world: World, nodes: Nodes) -> None:
-    await scenario(world, nodes)
+async def test_rule_holds(scenario: Scenario, members: Members) -> None:
+    await scenario(members)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", RULES)
 async def test_rule_fails_with_planted_bug(
-    scenario: Scenario, world: World, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    scenario: Scenario, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     RULES[scenario].plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await scenario(world, nodes)
+        await scenario(members)
 
 
 @pytest.mark.slow
-async def test_attempts_and_delays_survive_restarts(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office())
+async def test_attempts_and_delays_survive_restarts(members: Members) -> None:
+    member = await members.start(machine=Office)
     SCRIPT.bodies["a"] = refuse
-    await node.group.execute(Office.add("a"))
-    await until(lambda: tasks_of(node)[0].failures)
-    await node.group.snapshot()
-    await node.restart(Office())
-    await until(lambda: tasks_of(node)[0].phase is Phase.FAILED)
-    (task,) = tasks_of(node)
+    await member.group.execute(Office.add("a"))
+    await until(lambda: tasks_of(member)[0].failures)
+    await member.group.snapshot()
+    await member.restart()
+    await until(lambda: tasks_of(member)[0].phase is Phase.FAILED)
+    (task,) = tasks_of(member)
     assert (len(SCRIPT.runs), task.error) == (3, "ConnectionError: refused")
     assert task.due_ms - task.first_due_ms >= 3000
 
 
-async def test_cancelled_coroutine_stops_and_frees_its_queue(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office())
-    await start_endless(node)
-    await node.group.execute_many([Office.add("next", queue="q"), Office.drop("k")])
-    await until(lambda: not tasks_of(node))
+async def test_cancelled_coroutine_stops_and_frees_its_queue(members: Members) -> None:
+    member = await members.start(machine=Office)
+    await start_endless(member)
+    await member.group.execute_many([Office.add("next", queue="q"), Office.drop("k")])
+    await until(lambda: not tasks_of(member))
     assert SCRIPT.labels == ["endless", "next"]
 
 
 async def test_waiting_task_is_not_read_for_other_commands(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (node,) = await nodes.form(Office())
-    await node.group.execute(Office.add("a", after=1e6))
-    await node.group.execute(Office.done("first"))
+    member = await members.start(machine=Office)
+    await member.group.execute(Office.add("a", after=1e6))
+    await member.group.execute(Office.done("first"))
     reads: list[str] = []
     monkeypatch.setattr(TaskStore, "find", reads.append)
-    await node.group.execute(Office.done("second"))
-    assert (await node.group.query(Office.listed()), reads) == (["first", "second"], [])
+    await member.group.execute(Office.done("second"))
+    assert (await member.group.query(Office.listed()), reads) == (["first", "second"], [])
 
 
-async def test_retries_are_spread_and_never_earlier_than_asked(nodes: Nodes) -> None:
+async def test_retries_are_spread_and_never_earlier_than_asked(members: Members) -> None:
     def throttle(_: TaskRun) -> None:
         raise Retry(after=1e6)
 
-    (node,) = await nodes.form(Office())
+    member = await members.start(machine=Office)
     SCRIPT.bodies["a"] = throttle
-    await node.group.execute(Office.add_all(["a"] * 20))
-    await until(lambda: all(it.failures for it in tasks_of(node)))
-    shares = sorted((it.due_ms - it.first_due_ms) / 1e9 for it in tasks_of(node))
+    await member.group.execute(Office.add_all(["a"] * 20))
+    await until(lambda: all(it.failures for it in tasks_of(member)))
+    shares = sorted((it.due_ms - it.first_due_ms) / 1e9 for it in tasks_of(member))
     assert 1 <= shares[0] < shares[-1] - 0.02 < 1.24
 
 
-async def test_task_can_neither_exit_nor_close_the_group(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office())
-    SCRIPT.bodies.update(close=lambda run: run.group.close(), exit=sys.exit, chore=sys.exit)
-    await node.group.execute(Office.add_all(["close", "exit", "chore"]))
-    await until(lambda: [it.error[:10] for it in tasks_of(node)] == ["SystemExit"] * 2)
-    assert await node.group.query(Office.listed()) == []
+async def test_task_can_neither_exit_nor_close_the_group(members: Members) -> None:
+    member = await members.start(machine=Office)
+    SCRIPT.bodies.update(close=lambda run: run.stop(), exit=sys.exit, chore=sys.exit)
+    await member.group.execute(Office.add_all(["close", "exit", "chore"]))
+    await until(lambda: [it.error[:10] for it in tasks_of(member)] == ["SystemExit"] * 2)
+    assert await member.group.query(Office.listed()) == []
 
 
-async def test_plain_function_has_its_own_thread_and_a_blocking_group(nodes: Nodes) -> None:
+async def test_plain_function_has_its_own_thread_and_a_blocking_group(members: Members) -> None:
     def body(run: Any) -> object:
         run.group.execute(Office.done(threading.current_thread().name))
         return Office.done(str(len(run.group.query(Office.listed()))))
 
-    (node,) = await nodes.form(Office())
+    member = await members.start(machine=Office)
     SCRIPT.bodies["chore"] = body
-    await node.group.execute(Office.add("chore"))
-    await until(lambda: node.machine.finished == ["mosaik-task", "1"])
+    await member.group.execute(Office.add("chore"))
+    await until(lambda: member.machine.finished == ["mosaik-task", "1"])
 
 
 @pytest.mark.slow
-async def test_new_task_waits_for_every_member(nodes: Nodes) -> None:
-    await nodes.form(Bare(), Bare(), Bare())
-    group = await nodes[0].restart(Ticking())
-    await nodes[1].restart(Ticking())
-    await nodes[2].group.close()
+async def test_new_task_waits_for_every_member(members: Members) -> None:
+    await members.form(3, machine=Bare)
+    group = await members[0].restart(machine=Ticking)
+    await members[1].restart(machine=Ticking)
+    await members[2].stop()
     waiting = group.execute(Office.add("a"))
-    leaders = [machine_host_of(node.group).deferrals for node in nodes[:2]]
+    leaders = [machine_host_of(member.group).deferrals for member in members[:2]]
     await until(lambda: any("enqueues the task job" in each.reason for each in leaders))
-    assert not tasks_of(nodes[0])
-    nodes[2].start(Ticking())
+    assert not tasks_of(members[0])
+    members[2].join(machine=Ticking)
     await waiting
-    await until(lambda: nodes[0].machine.finished in (["a", "tick"], ["tick", "a"]))
+    await until(lambda: members[0].machine.finished in (["a", "tick"], ["tick", "a"]))
 
 
 class Extended(Office):
@@ -253,25 +246,25 @@ class Extended(Office):
         self.finished.append("archived")
 
 
-async def test_returned_command_waits_for_the_rollout_without_another_run(nodes: Nodes) -> None:
-    await nodes.form(Office(), Office(), Office())
-    group = await nodes[0].restart(Extended())
-    await (await nodes.by_role())[0].group.transfer_leadership(nodes[0].peer)
+async def test_returned_command_waits_for_the_rollout_without_another_run(members: Members) -> None:
+    await members.form(3, machine=Office)
+    group = await members[0].restart(machine=Extended)
+    await (await members.leader_first())[0].group.transfer_leadership(members[0].peer)
     SCRIPT.bodies["a"] = lambda _: Extended.archive()
     await group.execute(Office.add("a"))
-    await until(lambda: tasks_of(nodes[0])[0].error.startswith("AdditionNotInForce"))
-    for node in nodes[1:]:
-        await node.restart(Extended())
-    await until(lambda: nodes[0].machine.finished)
-    assert (SCRIPT.labels, tasks_of(nodes[0])) == (["a"], [])
+    await until(lambda: tasks_of(members[0])[0].error.startswith("AdditionNotInForce"))
+    for member in members[1:]:
+        await member.restart(machine=Extended)
+    await until(lambda: members[0].machine.finished)
+    assert (SCRIPT.labels, tasks_of(members[0])) == (["a"], [])
 
 
 @pytest.mark.slow
 async def test_group_is_quiescent_until_a_task_is_due(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     returns(Quiescence._is_worthwhile, True).plant(monkeypatch)  # as with several groups
-    leader, *_ = await form_three(nodes)
+    leader, *_ = await members.form(3, machine=Office)
     index = await leader.group.execute(Office.add("a", after=8))
     await until(lambda: driver_of(leader.group)._quiescence.is_quiescent)
     assert leader.group.applied == index
