@@ -1,9 +1,9 @@
-"""Forms and closes groups of `Counter` in this process."""
+"""Helpers for groups of `Counter` in this process."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ from mosaik.groups import ConsensusConfig, Group
 from mosaik.machines import Counter
 from mosaik.primitives.ids import PeerId
 from tests.support.fakes import FAST, KEY, FakeNode, FakeStore, World, fast
+from tests.support.members import Member, Settings
 from tests.support.probes import view_of
 
 CounterGroup = Group[Counter.Increment | Counter.Reset, Counter.Value, int]
@@ -45,6 +46,16 @@ async def formed(
     groups = [join(node, config=config) for node in nodes]
     await settle(groups)
     return nodes, groups
+
+
+def sole_voter(**limits: Any) -> Settings:
+    """Return the settings of a member on a real network, with the library's default timeouts."""
+    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01, **limits)
+    return Settings(network={"name": "limits"}, consensus=config)
+
+
+async def all_online(members: Iterable[Member]) -> None:
+    await asyncio.gather(*(member.group.when().online() for member in members))
 
 
 def voters(group: CounterGroup) -> list[bytes]:

@@ -1,4 +1,7 @@
-"""The group builder: its checks at run time, and its types."""
+"""The group builder: its checks at run time, and its types.
+
+The builder is the subject, so these tests call it directly.
+"""
 
 from __future__ import annotations
 

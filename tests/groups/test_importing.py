@@ -1,4 +1,7 @@
-"""``execute_each`` keeps the order, bounds what is in flight, and reports exactly what was applied."""
+"""``execute_each`` keeps the order, bounds what is in flight, and reports exactly what was applied.
+
+The tests with faults use the simulator, which repeats their timing exactly.
+"""
 
 import asyncio
 from collections import deque
@@ -12,8 +15,8 @@ import pytest
 from mosaik import ConfigError, ImportStopped, Machine, Rejected, command, query
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown, PermissionDenied
 from mosaik.groups.importing import MAX_ROUND_ROWS, Import, ImportTarget
-from tests.client.member import member
 from tests.client.processes import with_clients
+from tests.support.members import SERVING, Members, Settings
 
 
 class Journal(Machine, name="journal"):
@@ -35,9 +38,10 @@ def adds(last: int, rejected: int = 0) -> list[Any]:
 
 
 @pytest.fixture(params=["group", "client"])
-async def handle(request: pytest.FixtureRequest) -> AsyncIterator[Any]:
-    async with member(Journal()) as node, node.client(Journal()) as client:
-        yield client if request.param == "client" else node.group
+async def handle(request: pytest.FixtureRequest, members: Members) -> AsyncIterator[Any]:
+    member = await members.start(**SERVING | Settings(machine=Journal))
+    async with member.client(Journal()) as client:
+        yield client if request.param == "client" else member.group
 
 
 async def test_rejected_row_is_named_and_skip_continues_without_repeating(handle: Any) -> None:

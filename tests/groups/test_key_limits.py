@@ -1,4 +1,7 @@
-"""The limits of idempotency keys as settings of a group."""
+"""The limits of idempotency keys as settings of a group.
+
+The test of expiry uses the simulator, which controls the time of the log.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,9 @@ from mosaik import Offline
 from mosaik.cli import main as mosaik
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
-from tests.groups.counters import CounterGroup, joined
+from tests.groups.counters import CounterGroup, sole_voter
 from tests.groups.simulated_calls import add, start, value
+from tests.support.members import Members
 
 
 async def use(group: CounterGroup, keys: str) -> list[str]:
@@ -26,22 +30,23 @@ async def use(group: CounterGroup, keys: str) -> list[str]:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_limit_is_reported_early_and_entries_replay_under_their_own(
-    tmp_path: Path, has_snapshot: bool
+    members: Members, has_snapshot: bool
 ) -> None:
-    async with joined(tmp_path, max_idempotency_keys=16) as group:
-        assert await use(group, "abc") == []
-        assert await use(group, "d") == ["idempotency_keys_nearly_full"]
-        if has_snapshot:
-            await group.snapshot()
-        assert await use(group, "e") == ["idempotency_keys_full"]
-        with pytest.raises(Offline, match="max_idempotency_keys"):
-            await use(group, "f")
-        await group.reconfigure(max_idempotency_keys=100)
-        assert await use(group, "g") == []
-    async with joined(tmp_path) as group:
-        assert group.settings.max_idempotency_keys == 100
-        assert (await group.execute(Counter.Increment(0))).result == 6
-        assert (await group.inspect()).idempotency_keys == 6
+    member = await members.start(**sole_voter(max_idempotency_keys=16))
+    group = member.group
+    assert await use(group, "abc") == []
+    assert await use(group, "d") == ["idempotency_keys_nearly_full"]
+    if has_snapshot:
+        await group.snapshot()
+    assert await use(group, "e") == ["idempotency_keys_full"]
+    with pytest.raises(Offline, match="max_idempotency_keys"):
+        await use(group, "f")
+    await group.reconfigure(max_idempotency_keys=100)
+    assert await use(group, "g") == []
+    group = await member.restart(**sole_voter())
+    assert group.settings.max_idempotency_keys == 100
+    assert (await group.execute(Counter.Increment(0))).result == 6
+    assert (await group.inspect()).idempotency_keys == 6
 
 
 @pytest.mark.slow
@@ -66,7 +71,9 @@ def test_longer_period_keeps_live_keys_and_revives_no_expired_one() -> None:
 @pytest.mark.slow
 def test_forced_cluster_keeps_the_limits_of_the_bootstrap(tmp_path: Path) -> None:
     async def period(name: str, **limits: Any) -> float:
-        async with joined(tmp_path / name, **limits) as group:
+        async with Members(tmp_path) as members:
+            members.defaults = sole_voter(**limits)
+            group = (await members.start(directory=tmp_path / name)).group
             await use(group, "a")
             return group.settings.idempotency_period
 

@@ -3,7 +3,7 @@
 import asyncio
 import gc
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from inspect import currentframe
 from traceback import walk_stack
@@ -32,9 +32,9 @@ from mosaik.services.server.wire import Kind, Outcome, Request
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.web import http_error
-from tests.client.member import Member, member
 from tests.client.raw_links import frame, raw_link, receive
 from tests.planting import Change, edits, returns, skips
+from tests.support.members import SERVING, Member, Members, Settings
 
 #: How often a `Probe` was "built".
 SEEN: Final = Counter[str]()
@@ -93,9 +93,8 @@ def raw(name: str, count: int, **arguments: Any) -> bytes:
 
 
 @pytest.fixture
-async def node() -> AsyncIterator[Member]:
-    async with member(Shop()) as started:
-        yield started
+async def member(members: Members) -> Member:
+    return await members.start(**SERVING | Settings(machine=Shop))
 
 
 async def error_of(send: Callable[[], Awaitable[object]]) -> MosaikError | None:
@@ -113,39 +112,39 @@ async def require_refusal(send: Callable[[], Awaitable[object]]) -> None:
     assert (http_error(error).status, SEEN["built"]) == (413, 0)
 
 
-async def sender_refuses_a_command(node: Member) -> None:
+async def sender_refuses_a_command(member: Member) -> None:
     call = Shop.add(Probe(), items(TOO_MANY_KEYS))
-    async with node.client(Shop()) as client:
+    async with member.client(Shop()) as client:
         await require_refusal(lambda: client.execute(call, idempotency_key="a"))
-    await require_refusal(lambda: node.group.execute(call))
+    await require_refusal(lambda: member.group.execute(call))
 
 
-async def sender_refuses_a_batch(node: Member) -> None:
+async def sender_refuses_a_batch(member: Member) -> None:
     call = Shop.add(Probe(), items(TOO_MANY_KEYS))
-    await require_refusal(lambda: node.group.execute_many([Shop.fill(1), call]))
-    await require_refusal(lambda: node.group.feed(call))
+    await require_refusal(lambda: member.group.execute_many([Shop.fill(1), call]))
+    await require_refusal(lambda: member.group.feed(call))
 
 
-async def sender_refuses_a_long_list_without_encoding_it(node: Member) -> None:
+async def sender_refuses_a_long_list_without_encoding_it(member: Member) -> None:
     unencodable: Any = [object()] * MAX_VALUES
     call = Shop.add(Probe(), unencodable)
-    await require_refusal(lambda: node.group.execute(call))
+    await require_refusal(lambda: member.group.execute(call))
 
 
-async def client_refuses_a_query(node: Member) -> None:
+async def client_refuses_a_query(member: Member) -> None:
     call = Shop.count(Probe(), items(TOO_MANY_KEYS))
-    async with node.client(Shop()) as client:
+    async with member.client(Shop()) as client:
         await require_refusal(lambda: client.query(call))
 
 
-async def member_refuses_its_own_query(node: Member) -> None:
+async def member_refuses_its_own_query(member: Member) -> None:
     call = Shop.count(Probe(), items(TOO_MANY_KEYS))
-    await require_refusal(lambda: node.group.query(call))
+    await require_refusal(lambda: member.group.query(call))
 
 
-async def send_unchecked(node: Member, kind: Kind, payloads: list[bytes]) -> None:
+async def send_unchecked(member: Member, kind: Kind, payloads: list[bytes]) -> None:
     """Send calls as a client without a check would, and raise the first error."""
-    link = await raw_link(node, Shop())
+    link = await raw_link(member, Shop())
     link.send(frame(Request(1, kind, payloads)))
     answered = 0
     try:
@@ -158,15 +157,15 @@ async def send_unchecked(node: Member, kind: Kind, payloads: list[bytes]) -> Non
         link.close()
 
 
-async def member_refuses_a_command_of_a_client(node: Member) -> None:
+async def member_refuses_a_command_of_a_client(member: Member) -> None:
     call = raw("add", TOO_MANY_KEYS)
     for payloads in [call], [call, call], [encode_pack(Pack([call]))]:
-        await require_refusal(lambda: send_unchecked(node, Kind.COMMAND, payloads))  # noqa: B023
+        await require_refusal(lambda: send_unchecked(member, Kind.COMMAND, payloads))  # noqa: B023
 
 
-async def member_refuses_a_query_of_a_client(node: Member) -> None:
+async def member_refuses_a_query_of_a_client(member: Member) -> None:
     await require_refusal(
-        lambda: send_unchecked(node, Kind.WEAK_QUERY, [raw("count", TOO_MANY_KEYS)])
+        lambda: send_unchecked(member, Kind.WEAK_QUERY, [raw("count", TOO_MANY_KEYS)])
     )
 
 
@@ -193,24 +192,24 @@ async def leader_checks_a_forwarded_batch_in_parts(_: Member) -> None:
     assert turns == [(0, 1), (0, 2), (1, 3)]
 
 
-async def member_checks_its_own_batch_in_parts(node: Member) -> None:
+async def member_checks_its_own_batch_in_parts(member: Member) -> None:
     calls = [Shop.add(Probe(), {}, bytes(40_000))] * 3
     SEEN.clear()
-    pending = node.group.execute_many(calls)
+    pending = member.group.execute_many(calls)
     built = SEEN["built"]
     assert (len((await pending).results), built) == (3, 1)
 
 
-async def member_checks_the_batch_of_a_client_in_parts(node: Member) -> None:
+async def member_checks_the_batch_of_a_client_in_parts(member: Member) -> None:
     with pytest.MonkeyPatch.context() as patch:
         original = ClientConnection._validate
         validate = create_autospec(original, side_effect=original)
         patch.setattr(ClientConnection, "_validate", validate)
-        await send_unchecked(node, Kind.COMMAND, [raw("add", 0, blob=bytes(40_000))] * 3)
+        await send_unchecked(member, Kind.COMMAND, [raw("add", 0, blob=bytes(40_000))] * 3)
     assert [each.args[1] for each in validate.call_args_list] == [[1], [2], [3]]
 
 
-async def large_results_are_applied_in_parts(node: Member) -> None:
+async def large_results_are_applied_in_parts(member: Member) -> None:
     sizes: list[int] = []
     apply = EffectsExecutor.apply
 
@@ -221,9 +220,9 @@ async def large_results_are_applied_in_parts(node: Member) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(EffectsExecutor, "apply", apply_without_deadline)
         for _ in range(3):  # The applier's chunks grow.
-            await node.group.execute_many([Shop.fill(1)] * 20)
+            await member.group.execute_many([Shop.fill(1)] * 20)
         sizes.clear()
-        await node.group.execute_many([Shop.fill(70_000)] * 6)
+        await member.group.execute_many([Shop.fill(70_000)] * 6)
     assert max(sizes) <= 2
 
 
@@ -241,20 +240,20 @@ async def require_time_limit(send: Callable[[], Awaitable[object]], within: Any)
         assert isinstance(await error_of(send), TimeLimitExceeded)
 
 
-async def copying_a_result_is_timed(node: Member) -> None:
-    await require_time_limit(lambda: node.group.query(Shop.listing(1000)), copy_value)
-    await require_time_limit(lambda: node.group.execute(Shop.make(1000)), copy_value)
-    await require_time_limit(lambda: node.group.execute(Shop.announce(1000)), copy_value)
+async def copying_a_result_is_timed(member: Member) -> None:
+    await require_time_limit(lambda: member.group.query(Shop.listing(1000)), copy_value)
+    await require_time_limit(lambda: member.group.execute(Shop.make(1000)), copy_value)
+    await require_time_limit(lambda: member.group.execute(Shop.announce(1000)), copy_value)
 
 
-async def encoding_the_result_of_a_command_is_timed(node: Member) -> None:
-    await require_time_limit(lambda: node.group.execute(Shop.make(1000)), ResultCodec._walk)
-    await require_time_limit(lambda: node.group.execute(Shop.announce(1000)), ResultCodec._walk)
-    assert await node.group.query(Shop.count(Probe(), {})) == 0
+async def encoding_the_result_of_a_command_is_timed(member: Member) -> None:
+    await require_time_limit(lambda: member.group.execute(Shop.make(1000)), ResultCodec._walk)
+    await require_time_limit(lambda: member.group.execute(Shop.announce(1000)), ResultCodec._walk)
+    assert await member.group.query(Shop.count(Probe(), {})) == 0
 
 
-async def encoding_the_result_of_a_query_is_timed(node: Member) -> None:
-    async with node.client(Shop()) as client:
+async def encoding_the_result_of_a_query_is_timed(member: Member) -> None:
+    async with member.client(Shop()) as client:
         assert await client.query(Shop.listing(2)) == [[0], [1]]
         await require_time_limit(lambda: client.query(Shop.listing(1000)), ResultCodec._walk)
 
@@ -312,23 +311,23 @@ RULES: Final[dict[Rule, Change]] = {
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("rule", RULES)
 async def test_rule_holds_and_fails_with_planted_bug(
-    rule: Rule, node: Member, monkeypatch: pytest.MonkeyPatch
+    rule: Rule, member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await rule(node)
+    await rule(member)
     RULES[rule].plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await rule(node)
+        await rule(member)
 
 
-async def test_timer_applies_a_command_that_no_caller_could_send(node: Member) -> None:
-    await node.group.execute(Shop.add_later(TOO_MANY_KEYS))
+async def test_timer_applies_a_command_that_no_caller_could_send(member: Member) -> None:
+    await member.group.execute(Shop.add_later(TOO_MANY_KEYS))
     async with asyncio.timeout(60):
-        while await node.group.query(Shop.count(Probe(), {})) != TOO_MANY_KEYS:
+        while await member.group.query(Shop.count(Probe(), {})) != TOO_MANY_KEYS:
             await asyncio.sleep(0.1)  # in virtual time
 
 
-async def test_client_goes_on_after_a_member_has_refused_its_command(node: Member) -> None:
-    async with node.client(Shop()) as client:
+async def test_client_goes_on_after_a_member_has_refused_its_command(member: Member) -> None:
+    async with member.client(Shop()) as client:
         client._commands._values = client._commands._admit = None
         calls = [Shop.add(Probe(), items(count)) for count in (1, TOO_MANY_KEYS, 2)]
         first, second, third = await asyncio.gather(
@@ -338,17 +337,17 @@ async def test_client_goes_on_after_a_member_has_refused_its_command(node: Membe
     assert [getattr(each, "result", each) for each in (first, third)] == [1, 3]
 
 
-async def test_import_sends_rows_singly_that_are_too_many_for_a_pack(node: Member) -> None:
+async def test_import_sends_rows_singly_that_are_too_many_for_a_pack(member: Member) -> None:
     rows = [Shop.fill(1)] * 15 + [Shop.add(Probe(), items(MAX_VALUES // 20))] * 8
-    async with node.client(Shop()) as client:
+    async with member.client(Shop()) as client:
         assert await client.execute_each(rows) == len(rows)
         assert await client.query(Shop.count(Probe(), {})) == 8 * (MAX_VALUES // 20)
 
 
-async def test_large_bytes_are_admitted_up_to_the_size_limit(node: Member) -> None:
-    async with node.client(Shop()) as client:
+async def test_large_bytes_are_admitted_up_to_the_size_limit(member: Member) -> None:
+    async with member.client(Shop()) as client:
         await client.execute(Shop.add(Probe(), {}, bytes((4 << 20) - 100)))
     error = await error_of(
-        lambda: send_unchecked(node, Kind.COMMAND, [raw("add", 0, blob=bytes(4 << 20))])
+        lambda: send_unchecked(member, Kind.COMMAND, [raw("add", 0, blob=bytes(4 << 20))])
     )
     assert isinstance(error, FrameTooLarge)

@@ -1,4 +1,7 @@
-"""An import has the same outcome whether it packs its rows or sends them one by one."""
+"""An import has the same outcome whether it packs its rows or sends them one by one.
+
+The rollout runs in the simulator, which repeats the timing of calls and restarts exactly.
+"""
 
 import re
 from collections import Counter, deque
@@ -47,9 +50,10 @@ from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.schema.calls.pack import PACK_NAME, Pack, encode_pack
 from mosaik.state import StateReader
 from mosaik.state_machine.protocol.events import EventRequest
-from tests.client.member import KEY, member
 from tests.groups.upgrades.rollout import NEW, rollout
 from tests.planting import Change, edits
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
 from tests.support.probes import replica_of
 
 
@@ -224,7 +228,9 @@ async def history_of(group: Any) -> list[Any]:
         return [repr(astuple(it)[2:]) for it in changes]
 
 
-async def outcome(rows: list[Any], round_rows: int, *, is_packed: bool) -> tuple[Any, int]:
+async def outcome(
+    members: Members, rows: list[Any], round_rows: int, *, is_packed: bool
+) -> tuple[Any, int]:
     """Import rows, and continue after each stop. Return all that can be observed, and the number of packs."""
 
     def resize(work: Import, *_: object) -> None:
@@ -232,7 +238,8 @@ async def outcome(rows: list[Any], round_rows: int, *, is_packed: bool) -> tuple
 
     machine, seen, skip = Depot(), list[Any](), 0
     credential = KEY.issue("loader", role="write")
-    async with member(machine) as node, node.client(Depot(), key=credential) as client:
+    member = await members.start(**SERVING | Settings(machine=machine))
+    async with member.client(Depot(), key=credential) as client:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Import, "_resize", resize)
             if not is_packed:
@@ -255,35 +262,38 @@ async def outcome(rows: list[Any], round_rows: int, *, is_packed: bool) -> tuple
         runner = runner_of(machine)
         assert runner is not None
         page = await client.read_events(EventRequest(since=first.revision, limit=1000, wait=0))
-        counts = counts_of(node.group)
+        counts = counts_of(member.group)
         pack_count = counts.pop(PACK_NAME, {}).get("succeeded", 0)
         observed = {
             "reports": seen,
             "state": await client.query(Depot.everything()),
-            "history": await history_of(node.group),
+            "history": await history_of(member.group),
             "events": [(it.key, it.value) for it in page.events],
             "timers": sorted((it.key, it.command) for it in runner.timers()),
             "tasks": sorted(map(TaskStore(runner.rows).call_of, TaskStore(runner.rows).all())),
             "metrics": {name: it for name, it in counts.items() if not name.startswith("@")},
         }
-        return observed, pack_count
+    await member.stop()
+    return observed, pack_count
 
 
-async def compare(rows: list[Any], round_rows: int) -> None:
-    packed, pack_count = await outcome(rows, round_rows, is_packed=True)
-    expected, none = await outcome(rows, round_rows, is_packed=False)
+async def compare(members: Members, rows: list[Any], round_rows: int) -> None:
+    packed, pack_count = await outcome(members, rows, round_rows, is_packed=True)
+    expected, none = await outcome(members, rows, round_rows, is_packed=False)
     assert packed == expected
     assert pack_count > none == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
-async def test_generated_rows_have_the_same_outcome_packed_and_one_by_one(seed: int) -> None:
+async def test_generated_rows_have_the_same_outcome_packed_and_one_by_one(
+    seed: int, members: Members
+) -> None:
     random = Random(seed)
     steps = [Depot.put, Depot.delete, *random.sample(STEPS, 5)]
     rows = [random.choice(steps)(random.randrange(5), random.randrange(20)) for _ in range(60)]
     rows.insert(random.randrange(20, 60), "no command")
-    await compare(rows, random.choice([2, 3, 5, 9, 30]))
+    await compare(members, rows, random.choice([2, 3, 5, 9, 30]))
 
 
 #: Rows that a shared transaction could get wrong, and the bug that they show. They follow two first rows.
@@ -329,26 +339,28 @@ CASES: dict[str, tuple[list[Any], Change]] = {
 }
 
 
-async def compare_case(name: str) -> None:
+async def compare_case(name: str, members: Members) -> None:
     # The first round has one row, and the second gives the attributes their rows.
     start = [Depot.put(1, 1), *(Depot.fill(0, it) for it in range(8))]
-    await compare(start + CASES[name][0], 8)
+    await compare(members, start + CASES[name][0], 8)
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("name", CASES)
-async def test_rows_that_depend_on_each_other_have_the_same_outcome_packed(name: str) -> None:
-    await compare_case(name)
+async def test_rows_that_depend_on_each_other_have_the_same_outcome_packed(
+    name: str, members: Members
+) -> None:
+    await compare_case(name, members)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 async def test_planted_bug_in_a_pack_changes_the_outcome(
-    name: str, monkeypatch: pytest.MonkeyPatch
+    name: str, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     CASES[name][1].plant(monkeypatch)
     with pytest.raises(AssertionError, match=r"assert \{"):
-        await compare_case(name)
+        await compare_case(name, members)
 
 
 @pytest.mark.parametrize(
@@ -361,77 +373,82 @@ async def test_planted_bug_in_a_pack_changes_the_outcome(
     ],
 )
 async def test_rows_that_exceed_a_limit_only_together_are_applied(
-    limit: tuple[Any, str, int], monkeypatch: pytest.MonkeyPatch
+    limit: tuple[Any, str, int], monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(*limit)
-    async with member(Depot()) as node:
-        before = await node.group.execute(Depot.fill(0, 0))
-        assert await node.group.execute_each(Depot.fill(it, 2000) for it in range(15)) == 15
-        assert await node.group.execute(Depot.fill(0, 0)) - before > 15
-        assert counts_of(node.group)["fill"]["succeeded"] == 17
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    before = await member.group.execute(Depot.fill(0, 0))
+    assert await member.group.execute_each(Depot.fill(it, 2000) for it in range(15)) == 15
+    assert await member.group.execute(Depot.fill(0, 0)) - before > 15
+    assert counts_of(member.group)["fill"]["succeeded"] == 17
 
 
 async def test_rows_share_entries_and_run_once_and_history_names_their_commands(
-    tmp_path: Path,
+    tmp_path: Path, members: Members
 ) -> None:
     Depot.runs.clear()
-    async with member(Depot()) as node:
-        before = await node.group.execute(Depot.put(0, 0))
-        await node.group.execute_each(Depot.fill(it, 1) for it in range(127))
-        assert await node.group.execute(Depot.put(0, 0)) - before == 8
-        await node.group.backup(tmp_path / "backup")
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    before = await member.group.execute(Depot.put(0, 0))
+    await member.group.execute_each(Depot.fill(it, 1) for it in range(127))
+    assert await member.group.execute(Depot.put(0, 0)) - before == 8
+    await member.group.backup(tmp_path / "backup")
+    await member.stop()
     assert Depot.runs == {"fill": 127}
     (change,) = StateReader(tmp_path / "backup").history("spare", 100)
     assert (change.command, change.arguments) == ("fill", {"key": 100, "size": 1})
 
 
 async def test_import_of_rows_that_cannot_be_packed_tries_ever_fewer_packs(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(importing, "_MAX_PACK_PAUSE", 32)
     monkeypatch.setattr(importing, "MAX_ROUND_ROWS", 2)
-    async with member(Depot()) as node:
-        await node.group.execute_each([Depot.identify(0, 0)] * 41)
-        assert counts_of(node.group)[PACK_NAME]["deferred"] == 5
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    await member.group.execute_each([Depot.identify(0, 0)] * 41)
+    assert counts_of(member.group)[PACK_NAME]["deferred"] == 5
 
 
-async def test_pack_gives_a_client_no_further_rights() -> None:
+async def test_pack_gives_a_client_no_further_rights(members: Members) -> None:
     encode: Callable[[Any], bytes] = CommandCodec(Depot()).encode_checked
     pack: Any = Pack([encode(Depot.put(1, 1))])
-    async with member(Depot()) as node:
-        async with node.client(Depot(), key=KEY.issue("reader", role="read")) as reader:
-            with pytest.raises(PermissionDenied):
-                await reader.execute(pack)
-        async with node.client(Depot()) as client:
-            await client.execute(Depot.plan(1, 1))
-            too_deep = encode(Depot.ignore(0))[:-1] + b"\x91" * 200 + b"\x00"
-            for call in encode(CancelTimer("1")), encode(pack), b"\xc1", too_deep:
-                forged: Any = Pack([call])
-                assert (await client.execute(forged)).result == 0
-        assert len(await node.group.timers.list()) == 1
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    async with member.client(Depot(), key=KEY.issue("reader", role="read")) as reader:
+        with pytest.raises(PermissionDenied):
+            await reader.execute(pack)
+    async with member.client(Depot()) as client:
+        await client.execute(Depot.plan(1, 1))
+        too_deep = encode(Depot.ignore(0))[:-1] + b"\x91" * 200 + b"\x00"
+        for call in encode(CancelTimer("1")), encode(pack), b"\xc1", too_deep:
+            forged: Any = Pack([call])
+            assert (await client.execute(forged)).result == 0
+    assert len(await member.group.timers.list()) == 1
 
 
-async def test_pack_ends_before_a_call_that_cannot_be_decoded() -> None:
+async def test_pack_ends_before_a_call_that_cannot_be_decoded(members: Members) -> None:
     encode = CommandCodec(Depot()).encode_checked
     pack: Any = Pack([encode(Depot.fill(1, 1)), b"\xc1", encode(Depot.fill(2, 1))])
     Depot.runs.clear()
-    async with member(Depot()) as node, node.client(Depot()) as client:
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    async with member.client(Depot()) as client:
         assert (await client.execute(pack)).result == 1
     assert Depot.runs == {"fill": 1}
 
 
-async def test_rejection_in_a_pack_runs_no_earlier_row_again() -> None:
+async def test_rejection_in_a_pack_runs_no_earlier_row_again(members: Members) -> None:
     Depot.runs.clear()
     rows = [Depot.insert(1, 1) if it % 5 == 4 else Depot.fill(it, 1) for it in range(30)]
-    async with member(Depot()) as node:
-        assert await node.group.execute_each(rows, on_rejected=lambda _row, _error: None) == 25
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    assert await member.group.execute_each(rows, on_rejected=lambda _row, _error: None) == 25
     assert Depot.runs == {"fill": 24}
 
 
-async def test_history_command_prints_the_cause_of_each_row(tmp_path: Path) -> None:
-    async with member(Depot()) as node:
-        await node.group.execute_each(Depot.fill(it, 1) for it in range(15))
-        await node.group.backup(tmp_path / "backup")
+async def test_history_command_prints_the_cause_of_each_row(
+    tmp_path: Path, members: Members
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Depot))
+    await member.group.execute_each(Depot.fill(it, 1) for it in range(15))
+    await member.group.backup(tmp_path / "backup")
+    await member.stop()
     result = CliRunner().invoke(history, ["spare", "--from", str(tmp_path / "backup")])
     assert re.findall(r"fill\(key=(\d+), size=1\)", result.output) == [*map(str, range(15))]
 

@@ -9,12 +9,12 @@ from typing import Final
 
 import pytest
 
-from mosaik import Machine, Operator, command, query
+from mosaik import Machine, command, query
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, VersionNotInForce
 from mosaik.machines import Counter
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE, on_sqlite
 from tests.services.status.reports import codes
-from tests.support.fakes import KEY, World
+from tests.support.members import Members
 from tests.waiting import until
 
 MIGRATIONS: Final[list[int]] = []
@@ -50,22 +50,17 @@ class Slow(Bell, version=2):
 
 
 @pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
+def members(members: Members, tmp_path: Path) -> Members:
     MIGRATIONS.clear()
     MAY_FINISH.clear()
-    return Nodes(world, tmp_path)
+    members.defaults.update(on_sqlite(tmp_path))
+    return members
 
 
-def operator_of(world: World, nodes: Nodes) -> Operator:
-    addresses = nodes[0].host.transport.addresses
-    return Operator(world.network, bootstrap=addresses, key=KEY, transport=world.hub.bind)
-
-
-async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(
-    world: World, nodes: Nodes
-) -> None:
-    await nodes.form(Bell(), Bell(), Bell(), safe_mode=True)
-    group = (await nodes.by_role())[1].group
+async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(members: Members) -> None:
+    group = (await members.form(3, machine=Bell, consensus=CONSENSUS | {"safe_mode": True}))[
+        1
+    ].group
     await group.execute_many([Bell.arm(key) for key in "abc"])
     await asyncio.sleep(1)
     assert "safe_mode" in codes(await group.inspect())
@@ -74,42 +69,42 @@ async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(
         ("b", "ring"),
     ]
     assert await group.timers.cancel("b") is True
-    async with operator_of(world, nodes) as operator:
+    async with members[0].operator() as operator:
         assert await operator.timers.cancel("b") is False
         assert await operator.timers.cancel("a") is True
         assert [it.key for it in await operator.timers.list()] == ["c"]
         with pytest.raises(ConfigError, match="limit"):
             await operator.timers.list(limit=0)
-    for node in nodes:
-        await node.restart(Bell(), safe_mode=False)
-    await until(lambda: all(node.machine.rung == ["c"] for node in nodes))
+    for member in members:
+        await member.restart(consensus=CONSENSUS | {"safe_mode": False})
+    await until(lambda: all(member.machine.rung == ["c"] for member in members))
 
 
-async def test_timers_of_another_state_machine_are_refused(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Counter())
+async def test_timers_of_another_state_machine_are_refused(members: Members) -> None:
+    member = await members.start(machine=Counter)
     with pytest.raises(ConfigError, match="only a Machine"):
-        await node.group.timers.cancel("a")
+        await member.group.timers.cancel("a")
 
 
-async def test_safe_mode_holds_automatic_and_requested_upgrades(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Bell())
-    group = await node.restart(Picky(), safe_mode=True)
+async def test_safe_mode_holds_automatic_and_requested_upgrades(members: Members) -> None:
+    member = await members.start(machine=Bell)
+    group = await member.restart(machine=Picky, consensus=CONSENSUS | {"safe_mode": True})
     await group.execute(Bell.ring("a"))
     with pytest.raises(VersionNotInForce, match="safe mode"):
         await group.upgrade()
     assert not MIGRATIONS
-    await (await node.restart(Picky())).when().machine_version(2)
+    await (await member.restart(machine=Picky, consensus=CONSENSUS)).when().machine_version(2)
 
 
-async def test_failed_migration_is_reported_and_runs_once_per_call(
-    world: World, nodes: Nodes
-) -> None:
-    await nodes.form(Picky(), Picky(), Bell())
-    await nodes[2].restart(Picky())
+async def test_failed_migration_is_reported_and_runs_once_per_call(members: Members) -> None:
+    for code in (Picky, Picky, Bell):
+        await members.add(machine=code)
+    await members.form(3)
+    await members[2].restart(machine=Picky)
     await until(lambda: bool(MIGRATIONS))
     await asyncio.sleep(1)
-    leader, follower, _ = await nodes.by_role()
-    async with operator_of(world, nodes) as operator:
+    leader, follower, _ = await members.leader_first()
+    async with members[0].operator() as operator:
         for caller in leader.group, follower.group, operator:
             with pytest.raises(VersionNotInForce, match=r"ValueError.*nothing has rung"):
                 await caller.upgrade()
@@ -130,14 +125,14 @@ async def test_failed_migration_is_reported_and_runs_once_per_call(
 
 @pytest.mark.slow
 @pytest.mark.real_time
-async def test_upgrade_waits_for_a_migration_that_outlasts_its_timeout(
-    world: World, nodes: Nodes
-) -> None:
-    await nodes.form(Slow(), Slow(), Bell(), auto_upgrade=False)
-    await (await nodes[2].restart(Slow())).reconfigure(forward_timeout=1)
-    leader, follower, _ = await nodes.by_role()
-    await until(lambda: all(len(node.group.bonds()) == 2 for node in nodes))
-    async with operator_of(world, nodes) as operator:
+async def test_upgrade_waits_for_a_migration_that_outlasts_its_timeout(members: Members) -> None:
+    for code in (Slow, Slow, Bell):
+        await members.add(machine=code, consensus=MANUAL_UPGRADE)
+    await members.form(3)
+    await (await members[2].restart(machine=Slow)).reconfigure(forward_timeout=1)
+    leader, follower, _ = await members.leader_first()
+    await until(lambda: all(len(member.group.bonds()) == 2 for member in members))
+    async with members[0].operator() as operator:
         calls = asyncio.gather(*(it.upgrade() for it in (leader.group, follower.group, operator)))
         try:
             async with asyncio.timeout(30):

@@ -1,4 +1,7 @@
-"""`Group.execute` applies each command once and in order, in virtual time."""
+"""`Group.execute` applies each command once and in order, in virtual time.
+
+The tests use the simulator, to lose messages and crash nodes at exact moments.
+"""
 
 from __future__ import annotations
 

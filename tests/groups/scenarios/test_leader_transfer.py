@@ -11,12 +11,13 @@ from typing import Any
 import pytest
 
 from mosaik.errors import GroupTerminated
-from mosaik.groups import Group, Observer
+from mosaik.groups import Observer
 from mosaik.machines import Counter
 from mosaik.replica.bonds.bond import Bond, BondEvent
-from tests.groups.counters import CounterGroup, close_all, join, settle
-from tests.support.fakes import FakeStore, World, fast
-from tests.support.probes import driver_of, peer_of, replica_of, requests_of, view_of
+from tests.groups.counters import CounterGroup
+from tests.support.fakes import FakeStore, fast
+from tests.support.members import DISKLESS, Member, Members
+from tests.support.probes import driver_of, replica_of, requests_of, view_of
 from tests.waiting import turns, until
 
 #: Long timeouts ensure that the planned election is the only one.
@@ -24,17 +25,18 @@ CONFIG = fast(bootstrap_expect=3, election_timeout=5.0, forward_timeout=10.0, qu
 ONE = Counter.Increment(1)
 
 
-async def cluster(world: World, *, durable: bool = True) -> list[CounterGroup]:
+@pytest.fixture
+def members(members: Members) -> Members:
+    members.defaults.update(DISKLESS)
+    return members
+
+
+async def form_with_observer(members: Members, *, durable: bool = True) -> list[Member]:
     """Return the leader, two followers and an observer."""
-    groups = [join(await world.node(), FakeStore(durable=durable), CONFIG) for _ in range(3)]
-    await settle(groups)
-    groups.sort(key=lambda group: not group.is_leader)
-    groups.append(
-        join(await world.node(), FakeStore(durable=durable), CONFIG.with_leadership(Observer()))
-    )
-    await groups[3].when().online()
-    await until(lambda: all(len(group.bonds()) == 3 for group in groups))
-    return groups
+    voters = await members.form(3, storage=lambda: FakeStore(durable=durable), consensus=CONFIG)
+    observer = await members.start(consensus=CONFIG.with_leadership(Observer()))
+    await until(lambda: all(len(group.bonds()) == 3 for group in members.groups))
+    return [*voters, observer]
 
 
 async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
@@ -61,8 +63,11 @@ async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["transfer_leadership", "close", "leave", "close in memory"])
-async def test_leader_change_under_load_applies_every_command_once(world: World, how: str) -> None:
-    groups = await cluster(world, durable=how != "close in memory")
+async def test_leader_change_under_load_applies_every_command_once(
+    members: Members, how: str
+) -> None:
+    by_role = await form_with_observer(members, durable=how != "close in memory")
+    groups = [member.group for member in by_role]
     staying, stop = groups if how == "transfer_leadership" else groups[1:], asyncio.Event()
     writers = asyncio.gather(*(submit_until(stop, group) for group in staying))
     await groups[0].when().committed().reaches(groups[0].applied + 50)
@@ -79,79 +84,74 @@ async def test_leader_change_under_load_applies_every_command_once(world: World,
     for group in staying:
         await group.execute(Counter.Increment(0))  # Waits for this node's fed commands.
     assert await groups[3].query(Counter.Value()) == total
-    await close_all(groups)
 
 
 def delay(
-    monkeypatch: pytest.MonkeyPatch, receiver: CounterGroup, sender: CounterGroup
+    monkeypatch: pytest.MonkeyPatch, receiver: Member, sender: Member
 ) -> list[Callable[[], None]]:
     """Hold back all messages from one node to another. Return a live list of delivery functions."""
-    receive, delayed = driver_of(receiver).on_message, list[Callable[[], None]]()
+    receive, delayed = driver_of(receiver.group).on_message, list[Callable[[], None]]()
 
     def received(bond: Bond, message: BondEvent) -> None:
-        if bond.remote == peer_of(sender):
+        if bond.remote == sender.peer:
             delayed.append(lambda: receive(bond, message))
         else:
             receive(bond, message)
 
-    monkeypatch.setattr(driver_of(receiver), "on_message", received)
+    monkeypatch.setattr(driver_of(receiver.group), "on_message", received)
     return delayed
 
 
 @pytest.mark.slow
 async def test_command_that_a_closing_leader_never_read_is_applied_once(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    groups = await cluster(world)
-    delay(monkeypatch, groups[0], groups[3])
-    command = groups[3].execute(ONE)
-    await until(lambda: not requests_of(groups[3])._queue.count)
-    await groups[0].close()
+    leader, *_, observer = await form_with_observer(members)
+    delay(monkeypatch, leader, observer)
+    command = observer.group.execute(ONE)
+    await until(lambda: not requests_of(observer.group)._queue.count)
+    await leader.group.close()
     assert (await command).result == 1
-    await close_all(groups)
 
 
 @pytest.mark.slow
 async def test_command_succeeds_when_commit_of_new_leader_overtakes_reply(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    groups = await cluster(world)
-    observer, term = groups[3], groups[0].term
-    late = delay(monkeypatch, observer, groups[0])
-    command, index = observer.execute(ONE), groups[0].applied + 1
-    await groups[0].when().committed().reaches(index)
-    await groups[0].transfer_leadership()
+    leader, *_, last = await form_with_observer(members)
+    observer, term = last.group, leader.group.term
+    late = delay(monkeypatch, last, leader)
+    command, index = observer.execute(ONE), leader.group.applied + 1
+    await leader.group.when().committed().reaches(index)
+    await leader.group.transfer_leadership()
     await until(lambda: observer.term > term and observer.commit_index > index)
-    await until(lambda: view_of(observer) and view_of(observer).applicable_index > index)
+    await until(lambda: (view := view_of(observer)) and view.applicable_index > index)
     for deliver in late:
         deliver()
     assert (await command).result == 1
-    await close_all(groups)
 
 
 async def test_closing_the_node_while_a_handle_closes_completes_the_transfer(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    groups = await cluster(world)
-    node, term = next(n for n in world.nodes if n.peer == groups[0].leader), groups[0].term
+    leader, *followers, _ = await form_with_observer(members)
+    term = leader.group.term
     with monkeypatch.context() as patch:
-        delayed = [delay(patch, follower, groups[0]) for follower in groups[1:3]]
-        closing = asyncio.gather(groups[0].close(), node.groups.close())
+        delayed = [delay(patch, follower, leader) for follower in followers]
+        closing = asyncio.gather(leader.group.close(), leader.node.groups.close())
         await turns(50)
-        assert not replica_of(groups[0]).has_ended, "no follower has taken over yet"
+        assert not replica_of(leader.group).has_ended, "no follower has taken over yet"
     for deliver in (*delayed[0], *delayed[1]):
         deliver()
     await closing
-    assert groups[0].term > term
-    await close_all(groups)
+    assert leader.group.term > term
 
 
-async def test_call_during_node_shutdown_is_rejected_at_once(world: World) -> None:
-    node = await world.node()
-    group = join(node)
-    await group.when().online()
+async def test_call_during_node_shutdown_is_rejected_at_once(members: Members) -> None:
+    member = await members.start()
+    group = member.group
     before = group.execute(ONE)
-    closing = asyncio.ensure_future(node.groups.close())
+    closing = asyncio.ensure_future(member.node.groups.close())
     await until(lambda: replica_of(group).closing)
     with pytest.raises(GroupTerminated):
         group.execute(ONE)
@@ -160,58 +160,50 @@ async def test_call_during_node_shutdown_is_rejected_at_once(world: World) -> No
     await group.close()
 
 
-def drop(handles: list[CounterGroup]) -> None:
+def drop(member: Member) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
-        handles.clear()
+        del member.group
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("threaded", [False, True], ids=["on the loop", "in a thread"])
 async def test_dropping_last_handle_of_leader_transfers_leadership(
-    world: World, threaded: bool
+    members: Members, threaded: bool
 ) -> None:
-    groups = await cluster(world)
-    running, term, handles = replica_of(groups[0]), groups[0].term, [groups.pop(0)]
-    command = handles[0].execute(ONE)
+    leader, *_ = await form_with_observer(members)
+    running, term = replica_of(leader.group), leader.group.term
+    command = leader.group.execute(ONE)
     if threaded:
-        thread = threading.Thread(target=drop, args=(handles,))
+        thread = threading.Thread(target=drop, args=(leader,))
         thread.start()
         thread.join()
     else:
-        drop(handles)
+        drop(leader)
     await running.wait_ended()
     assert running.state.term > term, "it saw its successor before it stopped"
     assert (await command).result == 1
-    node = next(node for node in world.nodes if node.peer == running.node.peer)
-    assert not node.entry().entry.groups
-    assert not node.groups._active
-    await close_all(groups)
+    assert not leader.node.entry().entry.groups
+    assert not leader.node.groups._active
 
 
 async def test_group_can_be_joined_with_another_store_right_after_its_handle_was_dropped(
-    world: World,
+    members: Members,
 ) -> None:
-    node = await world.node()
-    handles = [join(node)]
-    await handles[0].when().online()
-    drop(handles)
-    async with join(node) as second:
-        await second.when().online()
+    member = await members.start()
+    drop(member)
+    await member.start(storage=FakeStore)
 
 
-async def test_handles_of_one_running_group_are_equal(world: World) -> None:
-    node, store = await world.node(), FakeStore()
-    first, second, elsewhere = join(node, store), join(node, store), join(await world.node())
+async def test_handles_of_one_running_group_are_equal(members: Members) -> None:
+    member = await members.add()
+    first, second, elsewhere = member.join(), member.join(), (await members.join()).group
     assert first == second
     assert len({first, second, elsewhere}) == 2
     other: object = first.id
     assert first != other
-    handles = [second]
     del second
-    drop(handles)
+    drop(member)
     await first.when().online()  # One handle keeps it running.
-    await close_all([first, elsewhere])
-    later: Group[Any, Any, Any] = join(node, store)
-    assert later != first
-    await later.close()
+    await asyncio.gather(first.close(), elsewhere.close())
+    assert member.join() != first

@@ -14,7 +14,7 @@ from mosaik.errors import MosaikError, OutcomeUnknown
 from mosaik.groups import Consistency, Group
 from mosaik.machines import Map
 from mosaik.testing.linearizability import History, MapModel, Operation, check_linearizable
-from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.members import DISKLESS, AnyGroup, Members, Settings
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 from tests.testing.linearizability.vacuity import assert_not_vacuous
@@ -23,13 +23,6 @@ from tests.waiting import until
 KEYS = ("a", "b", "c")
 CLIENTS = 6
 CHANGES = 4
-AnyGroup = Group[Any, Any, Any]
-
-
-def join(node: FakeNode) -> AnyGroup:
-    builder = node.groups.with_key(KEY).with_state_machine(Map(str, int))
-    chosen = builder.with_log_storage(FakeStore())
-    return chosen.with_consensus_config(fast(bootstrap_expect=3)).join()
 
 
 class Recorder:
@@ -80,20 +73,20 @@ class Recorder:
     def _has(self, count: int) -> bool:
         return len(self.history) >= count
 
-    async def run(self, world: World, nodes: list[FakeNode]) -> list[Operation]:
+    async def run(self, members: Members) -> list[Operation]:
         """Run the clients through several leader changes, alternating transfer and isolation."""
         async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
             for number in range(CLIENTS):
                 tasks.create_task(self.client(number))
             for change in range(CHANGES):
                 group = next(each for each in self._groups if each.is_leader)
-                node = nodes[self._groups.index(group)]
+                leader = members[self._groups.index(group)]
                 other = self._groups[(self._groups.index(group) + 1) % 3]
                 changed, began = other.when().leader_changed(), self.history.mark()
                 if change % 2:
-                    world.hub.isolate(node.peer)
+                    members.world.hub.isolate(leader.peer)
                     await changed
-                    world.hub.heal()
+                    members.world.hub.heal()
                 else:
                     await group.transfer_leadership()
                     await changed
@@ -104,27 +97,26 @@ class Recorder:
         return self.history.operations()
 
 
-async def recorded(world: World, seed: int) -> tuple[list[Operation], list[tuple[int, int]]]:
-    nodes = [await world.node() for _ in range(3)]
-    groups = [join(node) for node in nodes]
-    await asyncio.gather(*(group.when().online() for group in groups))
-    recorder = Recorder(groups, seed)
-    operations = await recorder.run(world, nodes)
-    await asyncio.gather(*(group.close() for group in groups))
+async def recorded(members: Members, seed: int) -> tuple[list[Operation], list[tuple[int, int]]]:
+    await members.form(3, **DISKLESS | Settings(machine=lambda: Map(str, int)))
+    recorder = Recorder(members.groups, seed)
+    operations = await recorder.run(members)
+    await members.stop()
+    members.clear()  # The next history needs a new group.
     return operations, recorder.changes
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(2))
-async def test_history_with_leader_changes_is_linearizable(world: World, seed: int) -> None:
-    operations, changes = await recorded(world, seed)
+async def test_history_with_leader_changes_is_linearizable(members: Members, seed: int) -> None:
+    operations, changes = await recorded(members, seed)
     print(f"{len(operations)} operations, {sum(e.ended is None for e in operations)} unknown")
     assert_not_vacuous(operations, changes, is_read=is_read, is_exchange=is_exchange)
     assert_linearizable_and_stale_read_caught(operations)
 
 
 @pytest.mark.slow
-async def test_planted_bug_with_local_strong_reads_is_detected(world: World) -> None:
+async def test_planted_bug_with_local_strong_reads_is_detected(members: Members) -> None:
     """With the bug, a strong query is served like a weak one."""
     query: Callable[..., Any] = getattr(Group, "query")  # noqa: B009 - its type has parameters
 
@@ -134,7 +126,7 @@ async def test_planted_bug_with_local_strong_reads_is_detected(world: World) -> 
     for seed in range(5):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Group, "query", weak)
-            operations, _ = await recorded(world, seed + 10)
+            operations, _ = await recorded(members, seed + 10)
         if check_linearizable(operations, MapModel()):
             return
     raise AssertionError("no stale read was detected in five histories")

@@ -1,10 +1,12 @@
-"""Read leases in a running group. The consensus rules are in `tests.consensus.rules.raft.lease`."""
+"""Read leases in a running group. The consensus rules are in `tests.consensus.rules.raft.lease`.
+
+The tests with several members use the simulator, which controls their clocks and links.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
@@ -23,9 +25,10 @@ from mosaik.replica.calls.results import Pending
 from mosaik.replica.requests.reads import ReadQueue
 from tests.client.processes import Clients, with_clients
 from tests.coordination.cluster import Cluster
-from tests.groups.counters import joined
+from tests.groups.counters import sole_voter
 from tests.groups.simulated_calls import start, value
 from tests.simulation.world.node import SimNode
+from tests.support.members import Members
 
 LEASE = 0.5
 
@@ -147,34 +150,35 @@ async def test_query_that_waits_for_an_entry_of_a_lost_leader_asks_the_next_one(
     assert pending.result() == "result"
 
 
-async def test_caller_that_only_reads_lets_the_loop_run(tmp_path: Path) -> None:
-    async with joined(tmp_path) as group:
-        await group.reconfigure(read_lease=2)
+async def test_caller_that_only_reads_lets_the_loop_run(members: Members) -> None:
+    group = (await members.start(**sole_voter())).group
+    await group.reconfigure(read_lease=2)
+    await group.query(Counter.Value())
+    other = asyncio.create_task(asyncio.sleep(0))
+    for _ in range(2000):
         await group.query(Counter.Value())
-        other = asyncio.create_task(asyncio.sleep(0))
-        for _ in range(2000):
-            await group.query(Counter.Value())
-        assert other.done()
+    assert other.done()
 
 
-async def test_query_after_a_pause_of_one_lease_needs_a_round(tmp_path: Path) -> None:
-    async with joined(tmp_path) as group:
-        await group.reconfigure(read_lease=2)
-        await group.query(Counter.Value())
-        await asyncio.sleep(2)
-        pending = group.query(Counter.Value())
-        assert not pending.done()
-        assert await pending == 0
+async def test_query_after_a_pause_of_one_lease_needs_a_round(members: Members) -> None:
+    group = (await members.start(**sole_voter())).group
+    await group.reconfigure(read_lease=2)
+    await group.query(Counter.Value())
+    await asyncio.sleep(2)
+    pending = group.query(Counter.Value())
+    assert not pending.done()
+    assert await pending == 0
 
 
-async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(tmp_path: Path) -> None:
-    async with joined(tmp_path, read_lease=0.02, max_voters=3) as group:
-        await group.execute(Counter.Increment(1))
-        await group.snapshot()
-    async with joined(tmp_path) as group:
-        assert (group.settings.read_lease, group.settings.max_voters) == (0.02, 3)
-        assert await group.query(Counter.Value()) == 1
-        assert (await group.reconfigure(max_voters=4)).read_lease == 0.02
+async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(members: Members) -> None:
+    member = await members.start(**sole_voter(read_lease=0.02, max_voters=3))
+    group = member.group
+    await group.execute(Counter.Increment(1))
+    await group.snapshot()
+    group = await member.restart(**sole_voter())
+    assert (group.settings.read_lease, group.settings.max_voters) == (0.02, 3)
+    assert await group.query(Counter.Value()) == 1
+    assert (await group.reconfigure(max_voters=4)).read_lease == 0.02
 
 
 def test_forced_cluster_keeps_a_declared_lease() -> None:

@@ -9,10 +9,9 @@ import pytest
 
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline, StorageMismatch
 from mosaik.groups import Group
-from mosaik.machines import Counter
 from mosaik.replica.bonds.connection import _Timing
 from tests.replica.snapshots.harness import ONE, VALUE
-from tests.support.fakes import KEY, fast
+from tests.support.fakes import fast
 from tests.support.members import Members
 from tests.support.probes import bonds_of, replica_of, view_of
 from tests.waiting import until
@@ -135,12 +134,8 @@ async def test_without_quorum_new_timeouts_apply_and_change_is_unknown(members: 
 async def test_restart_with_other_declared_timeout_names_reconfigure(members: Members) -> None:
     (member,) = await members.form(1)
     declared = member.group.config.consensus
-    await member.group.close()
-    builder = member.node.groups.with_key(KEY).with_state_machine(Counter())
+    await member.stop()
     changed = fast(forward_timeout=declared.forward_timeout, query_timeout=5)
-    async with (
-        builder.with_log_storage(member.storage).with_consensus_config(changed).join() as group
-    ):
-        with pytest.raises(GroupError, match=r"reconfigure\(query_timeout=") as raised:
-            await group.when().online()
+    with pytest.raises(GroupError, match=r"reconfigure\(query_timeout=") as raised:
+        await member.start(consensus=changed)
     assert isinstance(raised.value.__cause__, StorageMismatch)

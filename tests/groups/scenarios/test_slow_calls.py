@@ -5,7 +5,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
@@ -13,10 +13,8 @@ from mosaik import (
     Client,
     ConsensusConfig,
     Consistency,
-    Group,
     GroupKey,
     Machine,
-    Network,
     command,
     query,
 )
@@ -29,10 +27,9 @@ from mosaik.replica.requests.reads import ReadQueue
 from mosaik.replica.requests.scheduler import QueryScheduler
 from mosaik.services.server.connection import ClientConnection
 from mosaik.services.server.stalled import StalledQueries
-from mosaik.transport import MemoryHub
 from mosaik.transport.contract import CloseReason
-from tests.client.member import ALONE, KEY
 from tests.planting import Change, edits, returns, skips
+from tests.support.members import SERVING, AnyGroup, Members, Settings
 from tests.support.probes import port_of, requests_of
 from tests.waiting import until
 
@@ -82,23 +79,26 @@ class SlowCounter(Counter):
         return super().query(query)
 
 
-class Trio(NamedTuple):
-    """Three members, with the leader first, and a function that connects a client."""
-
-    groups: list[Group[Any, Any, Any]]
-    networks: list[Network]
-    connect: Callable[[], Awaitable[Client[Any, Any, Any]]]
-
-    async def caller(self, kind: str) -> Any:
-        return await self.connect() if kind == "client" else self.groups[kind == "follower"]
+async def caller_of(members: Members, kind: str, stack: AsyncExitStack) -> Any:
+    """Return the handle of the leader or of a follower, or a new client of the leader."""
+    leader, follower, _ = members
+    if kind == "client":
+        return await stack.enter_async_context(leader.client(type(leader.machine)()))
+    return follower.group if kind == "follower" else leader.group
 
 
 @asynccontextmanager
-async def trio(
-    machine: Callable[[], Any] = Meter, *, query_timeout: float = 60, read_lease: float = 0
-) -> AsyncGenerator[Trio]:
-    """Run a group, and check at the end that it has had no election."""
-    hub, members = MemoryHub(), dict[Group[Any, Any, Any], Network]()
+async def stable_group(
+    members: Members,
+    machine: Callable[[], Any] = Meter,
+    *,
+    query_timeout: float = 60,
+    read_lease: float = 0,
+) -> AsyncGenerator[AsyncExitStack]:
+    """Form a group with the leader first, and check at the end that it has had no election.
+
+    The stack closes the test's clients.
+    """
     config = ConsensusConfig(
         bootstrap_expect=3,
         bootstrap_delay=0,
@@ -107,28 +107,15 @@ async def trio(
         query_timeout=query_timeout,
         read_lease=read_lease,
     )
+    members.defaults.update(SERVING)
+    members[:] = await members.form(3, machine=machine, consensus=config)
+    ran.clear()
+    leader = members[0].group
+    term = leader.log_position.term
     async with AsyncExitStack() as stack:
-        for _ in range(3):
-            network = Network("app", transport=hub.bind, bootstrap=[*hub.listening])
-            await stack.enter_async_context(network)
-            builder = network.groups().with_key(KEY).with_consensus_config(config)
-            members[builder.with_state_machine(machine()).join()] = network
-        for group in members:
-            await group.when().online()
-        groups = sorted(members, key=lambda each: not each.is_leader)
-
-        async def connect() -> Client[Any, Any, Any]:
-            addresses = members[groups[0]].addresses
-            client = Client(
-                "app", bootstrap=addresses, key=KEY, machine=machine(), transport=hub.bind
-            )
-            return await stack.enter_async_context(client)
-
-        ran.clear()
-        term = groups[0].log_position.term
-        yield Trio(groups, [members[each] for each in groups], connect)
-        assert groups[0].is_leader
-        assert groups[0].log_position.term == term
+        yield stack
+        assert leader.is_leader
+        assert leader.log_position.term == term
 
 
 async def until_ran(count: int) -> None:
@@ -153,10 +140,13 @@ async def abandon(calls: Sequence[asyncio.Future[Any]]) -> None:
 @pytest.mark.parametrize("reader_kind", ["client", "leader", "follower"])
 @pytest.mark.parametrize("way", ["strong", "weak", "leased"])
 async def test_write_waits_for_at_most_two_slow_queries(
-    way: str, reader_kind: str, writer_kind: str
+    way: str, reader_kind: str, writer_kind: str, members: Members
 ) -> None:
-    async with trio(read_lease=0.5 if way == "leased" else 0) as group:
-        reader, writer = await group.caller(reader_kind), await group.caller(writer_kind)
+    async with stable_group(members, read_lease=0.5 if way == "leased" else 0) as stack:
+        reader, writer = (
+            await caller_of(members, reader_kind, stack),
+            await caller_of(members, writer_kind, stack),
+        )
         await writer.execute(Meter.add())
         assert await reader.query(Meter.value()) == 1
         consistency = "weak" if way == "weak" else "strong"
@@ -169,10 +159,10 @@ async def test_write_waits_for_at_most_two_slow_queries(
         assert (totals[0], totals[-1]) == (1, 3)
 
 
-async def test_write_passes_the_slow_queries_of_a_plain_state_machine() -> None:
-    async with trio(SlowCounter) as group:
-        client = await group.connect()
-        callers: list[Any] = [client, *group.groups]
+async def test_write_passes_the_slow_queries_of_a_plain_state_machine(members: Members) -> None:
+    async with stable_group(members, SlowCounter) as stack:
+        client = await caller_of(members, "client", stack)
+        callers: list[Any] = [client, *members.groups]
         values = [each.query(Counter.Value()) for each in callers for _ in range(5)]
         await until_ran(1)
         assert await waited_for(lambda: client.execute(Counter.Increment(1))) <= 2
@@ -180,47 +170,47 @@ async def test_write_passes_the_slow_queries_of_a_plain_state_machine() -> None:
 
 
 @pytest.mark.slow
-async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop() -> None:
-    async with trio() as group, AsyncExitStack() as stack:
-        others: list[Group[Any, Any, Any]] = []
+async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop(members: Members) -> None:
+    async with stable_group(members):
+        others: list[AnyGroup] = []
         for number in range(4):
             key = GroupKey.from_secret(f"the key of another group, {number}")
-            builder = group.networks[0].groups().with_key(key).with_state_machine(Meter())
-            others.append(
-                await stack.enter_async_context(builder.with_consensus_config(ALONE).join())
-            )
+            other = await members.add(**SERVING | Settings(host=members[0].host))
+            others.append(other.join(key=key))
             await others[-1].execute(Meter.add())
-        reports = [other.query(Meter.report("")) for other in others for _ in range(5)]
+        reports = [each.query(Meter.report("")) for each in others for _ in range(5)]
         await until_ran(1)
-        assert await waited_for(lambda: group.groups[0].execute(Meter.add())) <= 2
+        assert await waited_for(lambda: members[0].group.execute(Meter.add())) <= 2
         await abandon(reports)
 
 
 @pytest.mark.slow
-async def test_callers_take_turns_and_fast_methods_pass_all_slow_ones() -> None:
-    async with trio() as group:
+async def test_callers_take_turns_and_fast_methods_pass_all_slow_ones(members: Members) -> None:
+    async with stable_group(members) as stack:
         callers: dict[str, Any] = {
-            "a": await group.connect(),
-            "b": await group.connect(),
-            "c": group.groups[0],
+            "a": await caller_of(members, "client", stack),
+            "b": await caller_of(members, "client", stack),
+            "c": members[0].group,
         }
         reports = [it.query(Meter.report(label)) for label, it in callers.items() for _ in range(8)]
         await until_ran(8)
         assert set(ran[2:5]) == set(ran[5:8]) == {"a", "b", "c"}
-        for caller in (callers["a"], callers["c"], await group.connect()):
+        for caller in (callers["a"], callers["c"], await caller_of(members, "client", stack)):
             assert await waited_for(partial(caller.query, Meter.value())) <= 2
         await abandon(reports)
 
 
 @pytest.mark.slow
-async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones() -> None:
-    async with trio() as group:
+async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones(
+    members: Members,
+) -> None:
+    async with stable_group(members) as stack:
         waits, acknowledged = list[int](), 0
 
         async def write() -> None:
             nonlocal acknowledged
             while True:
-                waits.append(await waited_for(lambda: group.groups[1].execute(Meter.add())))
+                waits.append(await waited_for(lambda: members[1].group.execute(Meter.add())))
                 acknowledged += 1
 
         async def read(reader: Any) -> None:
@@ -228,7 +218,7 @@ async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones
                 least = acknowledged
                 assert await reader.query(Meter.report("")) >= least
 
-        readers = [await group.connect(), group.groups[2]]
+        readers = [await caller_of(members, "client", stack), members[2].group]
         writer = asyncio.create_task(write())
         await asyncio.gather(*map(read, readers))
         await abandon([writer])
@@ -247,10 +237,12 @@ async def test_slow_queries_finish_under_steady_writes_and_see_acknowledged_ones
         ("leader", "cancel"),
     ],
 )
-async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, ending: str) -> None:
+async def test_queries_do_not_run_once_their_caller_has_given_up(
+    kind: str, ending: str, members: Members
+) -> None:
     has_timeout = ending == "timeout"
-    async with trio(query_timeout=0.35 if has_timeout else 60) as group:
-        reader = await group.caller(kind)
+    async with stable_group(members, query_timeout=0.35 if has_timeout else 60) as stack:
+        reader = await caller_of(members, kind, stack)
         options = {"timeout": 0.35} if has_timeout and kind == "client" else {}
         reports = [reader.query(Meter.report(""), **options) for _ in range(40)]
         await until_ran(1)
@@ -262,17 +254,19 @@ async def test_queries_do_not_run_once_their_caller_has_given_up(kind: str, endi
         assert ending == "cancel" or isinstance(outcomes[-1], QueryOffline)
         await asyncio.sleep(30 * SLOW)
         assert len(ran) <= 8
-        assert not requests_of(group.groups[0])._reads._waiting
-        assert not requests_of(group.groups[0])._reads._scheduler.is_contended
+        assert not requests_of(members[0].group)._reads._waiting
+        assert not requests_of(members[0].group)._reads._scheduler.is_contended
         if kind == "client" and ending != "close":
             assert not reader._dispatcher()._sent
             assert not reader._dispatcher().is_waiting()
 
 
 @pytest.mark.slow
-async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored() -> None:
-    async with trio() as group:
-        follower = group.groups[1]
+async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored(
+    members: Members,
+) -> None:
+    async with stable_group(members):
+        follower = members[1].group
         reads = requests_of(follower)._reads
         reports = [follower.query(Meter.report(""), Consistency.WEAK) for _ in range(3)]
         await until(lambda: len(reads._deferred) == 2)
@@ -288,10 +282,13 @@ async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored() 
     [("client", "client"), ("leader", "client"), ("follower", "leader"), ("client", "follower")],
 )
 async def test_write_passes_the_slow_commands_of_another_caller(
-    slow_kind: str, other_kind: str
+    slow_kind: str, other_kind: str, members: Members
 ) -> None:
-    async with trio() as group:
-        slow, other = await group.caller(slow_kind), await group.caller(other_kind)
+    async with stable_group(members) as stack:
+        slow, other = (
+            await caller_of(members, slow_kind, stack),
+            await caller_of(members, other_kind, stack),
+        )
         await other.execute(Meter.add())
         labels = [str(number) for number in range(12)]
         crunches = [slow.execute(Meter.crunch(label)) for label in labels]
@@ -304,30 +301,30 @@ async def test_write_passes_the_slow_commands_of_another_caller(
         assert await other.query(Meter.value()) == 15
 
 
-async def test_slow_commands_of_a_lone_caller_are_logged_once() -> None:
-    async with trio() as group:
-        leader = group.groups[0]
+async def test_slow_commands_of_a_lone_caller_are_logged_once(members: Members) -> None:
+    async with stable_group(members):
+        leader = members[0].group
         first = await leader.execute(Meter.add())
         crunches = [leader.execute(Meter.crunch("")) for _ in range(3)]
         assert await asyncio.gather(*crunches) == [first + 1, first + 2, first + 3]
 
 
-async def test_slow_commands_keep_their_place_before_a_fed_one() -> None:
-    async with trio() as group:
-        leader = group.groups[0]
+async def test_slow_commands_keep_their_place_before_a_fed_one(members: Members) -> None:
+    async with stable_group(members):
+        leader = members[0].group
         await leader.execute(Meter.add())
         crunches = [leader.execute(Meter.crunch("")) for _ in range(3)]
         fed = leader.feed(Meter.add())
-        await group.groups[1].execute(Meter.add())
+        await members[1].group.execute(Meter.add())
         outcomes = await asyncio.gather(*crunches, return_exceptions=True)
         assert isinstance(outcomes[-1], int)
         assert outcomes[-1] < await fed
 
 
 @pytest.mark.slow
-async def test_first_feed_that_crosses_a_deferral_fails_no_command() -> None:
-    async with trio() as group:
-        leader, other = group.groups[:2]
+async def test_first_feed_that_crosses_a_deferral_fails_no_command(members: Members) -> None:
+    async with stable_group(members):
+        leader, other = members.groups[:2]
         must_defer = Fairness.must_defer
         fed: list[Awaitable[int]] = []
 
@@ -349,10 +346,13 @@ async def test_first_feed_that_crosses_a_deferral_fails_no_command() -> None:
 @pytest.mark.parametrize("is_batch", [False, True])
 @pytest.mark.parametrize("kind", ["client", "follower"])
 async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
-    kind: str, is_batch: bool
+    kind: str, is_batch: bool, members: Members
 ) -> None:
-    async with trio() as group:
-        slow, other = await group.caller(kind), await group.connect()
+    async with stable_group(members) as stack:
+        slow, other = (
+            await caller_of(members, kind, stack),
+            await caller_of(members, "client", stack),
+        )
         count, writes = 120, 0
 
         async def write() -> None:
@@ -372,12 +372,14 @@ async def test_deferred_caller_does_not_log_its_whole_backlog_in_each_turn(
         await abandon([writer])
         assert totals == sorted({*totals})
         assert await other.query(Meter.value()) - writes in (count, count + 1)
-        assert group.groups[0].log_position.index - writes < 4 * count
-        assert not any(port_of(it).activity.counters.proposals_rejected for it in group.groups)
+        assert members[0].group.log_position.index - writes < 4 * count
+        assert not any(port_of(it).activity.counters.proposals_rejected for it in members.groups)
 
 
 @pytest.mark.slow
-async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs() -> None:
+async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs(
+    members: Members,
+) -> None:
     impatient: list[Client[Any, Any, Any]] = []
 
     class Stalling(Counter):
@@ -391,22 +393,24 @@ async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs(
                 connection.link.close(CloseReason.CANCELLED, "silent")
             return super().query(query)
 
-    async with trio(Stalling) as group:
-        client = await group.connect()
+    async with stable_group(members, Stalling) as stack:
+        client: Client[Any, Any, Any] = await caller_of(members, "client", stack)
         impatient.append(client)
         call = client.query(Counter.Value(), timeout=6)
         outcomes = await asyncio.gather(call, return_exceptions=True)
         assert isinstance(outcomes[0], TimeLimitExceeded)
-        assert len(ran) <= len(group.groups)
+        assert len(ran) <= len(members.groups)
 
         impatient.clear()
         assert [await client.query(Counter.Value()) for _ in range(4)] == [0] * 4
 
 
-BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
+BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
     "no query is slow": (
         skips(QueryScheduler.record),
-        lambda: test_write_waits_for_at_most_two_slow_queries("strong", "client", "client"),
+        lambda members: test_write_waits_for_at_most_two_slow_queries(
+            "strong", "client", "client", members
+        ),
     ),
     "callers do not rotate": (
         edits(QueryScheduler._end_rest, "rest.caller in self._waiting", "False"),
@@ -414,11 +418,15 @@ BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
     ),
     "the client does not cancel": (
         skips(Dispatcher.cancel_abandoned),
-        lambda: test_queries_do_not_run_once_their_caller_has_given_up("client", "timeout"),
+        lambda members: test_queries_do_not_run_once_their_caller_has_given_up(
+            "client", "timeout", members
+        ),
     ),
     "the member ignores it": (
         skips(ClientConnection._cancel_queries),
-        lambda: test_queries_do_not_run_once_their_caller_has_given_up("client", "cancel"),
+        lambda members: test_queries_do_not_run_once_their_caller_has_given_up(
+            "client", "cancel", members
+        ),
     ),
     "a turn ignores a restore": (
         edits(ReadQueue._take_turn, " or self.is_suspended", ""),
@@ -434,15 +442,19 @@ BUGS: dict[str, tuple[Change, Callable[[], Awaitable[None]]]] = {
     ),
     "no command is deferred": (
         returns(Fairness.must_defer, False),
-        lambda: test_write_passes_the_slow_commands_of_another_caller("client", "client"),
+        lambda members: test_write_passes_the_slow_commands_of_another_caller(
+            "client", "client", members
+        ),
     ),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_planted_bug_is_detected(
+    name: str, monkeypatch: pytest.MonkeyPatch, members: Members
+) -> None:
     change, check = BUGS[name]
     change.plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await check()
+        await check(members)

@@ -6,29 +6,28 @@ import asyncio
 
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
-from tests.groups.counters import join, voters
-from tests.support.fakes import FakeStore, World, fast
+from tests.groups.counters import voters
+from tests.support.fakes import FakeStore, fast
+from tests.support.members import DISKLESS, Members, Settings
 from tests.waiting import until
 
 
 async def test_closing_sole_volatile_voter_waits_for_restarting_durable_learner(
-    world: World,
+    members: Members,
 ) -> None:
     """Both nodes restart one after the other, as in a rolling upgrade."""
-    first, second, disk = await world.node(durable=False), await world.node(), FakeStore()
-    config = fast(election_timeout=1.0)
-    memory = join(first, FakeStore(durable=False), config)
-    await memory.when().online()
+    members.defaults = DISKLESS | Settings(consensus=fast(election_timeout=1.0))
+    first = await members.add(host=await members.world.node(durable=False))
+    second = await members.add()
+    memory = await first.start(storage=FakeStore(durable=False))
     await memory.execute(Counter.Increment(7))
-    learner = join(second, disk, config)
-    await learner.when().online()
+    learner = await second.start()
     assert await learner.query(Counter.Value(), Consistency.STRONG) == 7
     assert voters(memory) == [first.peer]
-    await learner.close()
+    await second.stop()
     await until(lambda: not memory.bonds().contains_peer(second.peer))
     closing = asyncio.ensure_future(memory.close())
-    learner = join(second, disk, config)
+    learner = second.join()
     await closing
     assert await learner.query(Counter.Value(), Consistency.STRONG) == 7
     assert voters(learner) == [second.peer]
-    await learner.close()

@@ -8,8 +8,7 @@ from mosaik import Network
 from mosaik.cli.output import format_members
 from mosaik.config import Config
 from mosaik.errors import ConfigError
-from tests.groups.counters import close_all, join
-from tests.support.fakes import World, fast
+from tests.support.members import DISKLESS, Members
 from tests.support.probes import port_of
 from tests.waiting import until
 
@@ -25,19 +24,17 @@ def test_zone_comes_from_argument_or_settings_and_is_validated() -> None:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("zones", ["aab", "abc", "aaa"])
 async def test_status_shows_zones_and_warns_if_one_of_several_holds_the_quorum(
-    world: World, zones: str
+    members: Members, zones: str
 ) -> None:
-    nodes = [await world.node() for _ in zones]
-    for node, zone in zip(nodes, zones, strict=True):
-        node.zone = zone
-    groups = [join(node, config=fast(bootstrap_expect=3)) for node in nodes]
-    await groups[0].when().online()
-    core = port_of(groups[0]).core
+    for zone in zones:
+        (await members.add(**DISKLESS)).node.zone = zone
+    await members.form(3)
+    group = members[0].group
+    core = port_of(group).core
     assert core is not None
     await until(lambda: len(core.known_zones()) == 3)
-    while not (report := await groups[0].inspect()).has_quorum:
+    while not (report := await group.inspect()).has_quorum:
         await asyncio.sleep(0.01)
     assert sorted(line.split()[-1] for line in format_members(report)) == ["ZONE", *zones]
     assert any("zone a has 2 of the 3" in it.message for it in report.problems) == (zones == "aab")
     assert any(it.code == "zone_holds_quorum" for it in report.problems) == (zones == "aab")
-    await close_all(groups)

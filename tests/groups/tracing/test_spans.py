@@ -22,8 +22,8 @@ from mosaik.replica.calls import tracing
 from mosaik.replica.calls.tracing import TraceTable, offers_codec
 from mosaik.testing import Cluster, ClusterNode
 from tests.groups.tracing.shop import EXPORTER, Row, Shop, finished, new_provider, paths, span
-from tests.groups.upgrades.support import Node, Nodes
-from tests.support.fakes import World
+from tests.groups.upgrades.support import on_sqlite
+from tests.support.members import Member, Members
 from tests.waiting import leave_time, until
 
 IDS = bytes(range(1, 25)) + b"\1"
@@ -42,12 +42,13 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> TracerProvider:
 
 
 @pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
-    return Nodes(world, tmp_path)
+def members(members: Members, tmp_path: Path) -> Members:
+    members.defaults.update(on_sqlite(tmp_path))
+    return members
 
 
-def stored(node: Node) -> list[str]:
-    runner = runner_of(node.machine)
+def stored(member: Member) -> list[str]:
+    runner = runner_of(member.machine)
     assert runner is not None
     return [name for name in runner.rows.heads if "trace" in name]
 
@@ -94,69 +95,68 @@ async def test_trace_spans_processes_through_kill_of_leader(tmp_path: Path) -> N
     assert paths(rows) - {PROCESS} == ORDER | others
 
 
-async def test_trace_of_follower_reaches_next_leader(world: World, nodes: Nodes) -> None:
-    await nodes.form(Shop(), Shop(), Shop())
-    leader, *others = await nodes.by_role()
-    world.hub.isolate(leader.peer)
+async def test_trace_of_follower_reaches_next_leader(members: Members) -> None:
+    leader, *others = await members.form(3, machine=Shop)
+    members.world.hub.isolate(leader.peer)
     with span("request"):  # One of the two stays a follower.
         await asyncio.gather(*(each.group.execute(Shop.tick()) for each in others))
     assert paths(finished()) == {"request > execute tick > command tick"}
 
 
 @pytest.mark.slow
-async def test_timer_keeps_its_trace_through_snapshot_and_restart(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_timer_keeps_its_trace_through_snapshot_and_restart(members: Members) -> None:
+    member = await members.start(machine=Shop)
     with span("request"):
-        await node.group.execute(Shop.remind(3))
-    await node.group.snapshot()
-    await node.restart(Shop())
-    await until(lambda: node.machine.ticks)
+        await member.group.execute(Shop.remind(3))
+    await member.group.snapshot()
+    await member.restart()
+    await until(lambda: member.machine.ticks)
     assert paths(finished()) == {"request > execute remind > command remind > timer tick"}
-    assert not stored(node)
+    assert not stored(member)
 
 
-async def test_failed_task_keeps_its_trace_when_operator_retries(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_failed_task_keeps_its_trace_when_operator_retries(members: Members) -> None:
+    member = await members.start(machine=Shop)
     with span("request"):
-        await node.group.execute(Shop.place("fails"))
-    while not await node.group.tasks.retry(state="failed"):
+        await member.group.execute(Shop.place("fails"))
+    while not await member.group.tasks.retry(state="failed"):
         await leave_time(0.05)
-    await until(lambda: node.machine.ticks)
+    await until(lambda: member.machine.ticks)
     assert paths(finished()) == {*ORDER, PROCESS}
-    assert not stored(node)
+    assert not stored(member)
 
 
-async def test_calls_of_one_turn_keep_their_own_traces(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
-    before = node.group.execute(Shop.remind(100))
+async def test_calls_of_one_turn_keep_their_own_traces(members: Members) -> None:
+    member = await members.start(machine=Shop)
+    before = member.group.execute(Shop.remind(100))
     with span("request"):
-        traced = node.group.execute(Shop.tick())
-    await asyncio.gather(before, traced, node.group.execute(Shop.remind(100)))
+        traced = member.group.execute(Shop.tick())
+    await asyncio.gather(before, traced, member.group.execute(Shop.remind(100)))
     assert paths(finished()) == {"request > execute tick > command tick"}
 
 
-async def test_repeat_in_another_trace_is_the_same_command(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_repeat_in_another_trace_is_the_same_command(members: Members) -> None:
+    member = await members.start(machine=Shop)
     for name in "first", "second":
         with span(name):
-            assert (await node.group.execute(Shop.tick(), idempotency_key="k")).result == 1
+            assert (await member.group.execute(Shop.tick(), idempotency_key="k")).result == 1
     assert paths(finished()) == {"first > execute tick > command tick", "second > execute tick"}
 
 
-async def test_call_without_span_is_not_traced_even_if_join_was(nodes: Nodes) -> None:
+async def test_call_without_span_is_not_traced_even_if_join_was(members: Members) -> None:
     with span("join"):
-        (node,) = await nodes.form(Shop())
-    await node.group.execute(Shop.place(""))
-    assert not stored(node)
-    await until(lambda: node.machine.ticks)
+        member = await members.start(machine=Shop)
+    await member.group.execute(Shop.place(""))
+    assert not stored(member)
+    await until(lambda: member.machine.ticks)
     assert paths(finished()) == {"join", "price", "bank"}
 
 
-async def test_bug_is_error_of_span_and_rejection_is_not(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_bug_is_error_of_span_and_rejection_is_not(members: Members) -> None:
+    member = await members.start(machine=Shop)
     for error in CommandFailed, Rejected:
         with span("request"), pytest.raises(error):
-            await node.group.execute(Shop.fail(error is CommandFailed))
+            await member.group.execute(Shop.fail(error is CommandFailed))
     spans = EXPORTER.get_finished_spans()
     errors = [(it.attributes or {})["error.type"] for it in spans if not it.status.is_ok]
     assert errors == ["KeyError", "CommandFailed"]
@@ -164,10 +164,9 @@ async def test_bug_is_error_of_span_and_rejection_is_not(nodes: Nodes) -> None:
 
 
 async def test_log_records_of_a_command_belong_to_its_trace(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await nodes.form(Shop(), Shop())
-    _, follower = await nodes.by_role()
+    _, follower = await members.form(2, machine=Shop)
     traces: dict[str, int] = {}
 
     def emit(record: logging.LogRecord) -> None:
@@ -181,55 +180,55 @@ async def test_log_records_of_a_command_belong_to_its_trace(
 
 
 async def test_error_of_a_traced_call_that_nobody_awaits_is_reported(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (node,) = await nodes.form(Shop())
+    member = await members.start(machine=Shop)
     report = Mock()
     monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", report)
     with span("request"):
-        dropped = node.group.execute(Shop.fail(is_bug=False))
+        dropped = member.group.execute(Shop.fail(is_bug=False))
     await until(dropped.done)
     del dropped
-    await node.group.execute(Shop.tick())
+    await member.group.execute(Shop.tick())
     gc.collect()
     assert Rejected in [type(it.args[0].get("exception")) for it in report.call_args_list]
 
 
-async def test_timer_that_sets_itself_leaves_the_trace(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_timer_that_sets_itself_leaves_the_trace(members: Members) -> None:
+    member = await members.start(machine=Shop)
     with span("request"):
-        await node.group.execute(Shop.remind(0, MAX_DEPTH + 1))
-    await until(lambda: node.machine.ticks == MAX_DEPTH + 2)
+        await member.group.execute(Shop.remind(0, MAX_DEPTH + 1))
+    await until(lambda: member.machine.ticks == MAX_DEPTH + 2)
     assert [it.count("timer") for it in paths(finished())] == [MAX_DEPTH]
 
 
 @pytest.mark.parametrize("limit", [(tip, "_ROOM", 180), (trace_rows, "MAX_TRACE_BYTES", 0)])
 async def test_command_succeeds_without_room_for_its_context(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str, int]
+    members: Members, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str, int]
 ) -> None:
-    (node,) = await nodes.form(Shop())
+    member = await members.start(machine=Shop)
     monkeypatch.setattr(*limit)
     with span("request"):
-        await node.group.execute(Shop.remind(100))
-    assert await node.group.timers.list()
-    assert not stored(node)
+        await member.group.execute(Shop.remind(100))
+    assert await member.group.timers.list()
+    assert not stored(member)
 
 
-async def test_row_that_an_older_leader_left_is_removed(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_row_that_an_older_leader_left_is_removed(members: Members) -> None:
+    member = await members.start(machine=Shop)
     with span("request"):
-        await node.group.execute(Shop.remind(100))
+        await member.group.execute(Shop.remind(100))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(tip, "is_tracing", Mock(return_value=False))
-        await node.group.timers.cancel("reminder")
-    assert stored(node)
-    await node.group.execute(Shop.remind(200))
-    assert not stored(node)
+        await member.group.timers.cancel("reminder")
+    assert stored(member)
+    await member.group.execute(Shop.remind(200))
+    assert not stored(member)
 
 
 @pytest.mark.parametrize("hook", ["start", "end"])
 async def test_sdk_that_raises_fails_nothing(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, hook: str
+    members: Members, monkeypatch: pytest.MonkeyPatch, hook: str
 ) -> None:
     original = getattr(SdkSpan, hook)
 
@@ -239,11 +238,11 @@ async def test_sdk_that_raises_fails_nothing(
         original(span, **options)
 
     monkeypatch.setattr(SdkSpan, hook, fail)
-    (node,) = await nodes.form(Shop())
+    member = await members.start(machine=Shop)
     with span("request"):
-        assert (await node.group.execute(Shop.tick())).result == 1
-        await node.group.execute(Shop.place(""))
-    await until(lambda: node.machine.ticks == 2)
+        assert (await member.group.execute(Shop.tick())).result == 1
+        await member.group.execute(Shop.place(""))
+    await until(lambda: member.machine.ticks == 2)
 
 
 def test_table_ignores_invalid_offers_and_keeps_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""The fixture for a group whose nodes restart with other code."""
+"""The settings of members that restart with other code."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.groups.upgrades.support import Nodes
-from tests.support.fakes import World
+from tests.groups.upgrades.support import on_sqlite
+from tests.support.members import Members
 
 
 @pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
-    return Nodes(world, tmp_path)
+def members(members: Members, tmp_path: Path) -> Members:
+    members.defaults.update(on_sqlite(tmp_path))
+    return members

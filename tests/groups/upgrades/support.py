@@ -1,27 +1,31 @@
-"""Two versions of a hand-written machine, and a group whose nodes restart with other code."""
+"""Two versions of a hand-written machine, and helpers for members that restart with other code."""
 
 from __future__ import annotations
 
-import asyncio
+import itertools
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final, Unpack
 
 import msgspec
 import pytest
 
-from mosaik import Digest, Group, Since, SnapshotPolicy
+from mosaik import Digest, Since
 from mosaik.errors import GroupTerminated
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.replica.apply.versions import protocol
 from mosaik.replica.bonds import handshake
 from mosaik.replica.bonds.versions import VersionRange
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.members import Member, Settings
 
-AnyGroup = Group[Any, Any, Any]
-AnyMachine = StateMachine[Any, Any, Any]
+CONSENSUS: Final[dict[str, Any]] = {
+    "forward_timeout": 5,
+    "query_timeout": 5,
+    "task_grace_period": 1.0,
+}
+MANUAL_UPGRADE: Final = CONSENSUS | {"auto_upgrade": False}
 
 
 @contextmanager
@@ -129,77 +133,26 @@ class Changed(V1):
     command_type: Any = AddChanged
 
 
-class Node:
-    """A durable member. ``group`` and ``machine`` are those of its latest start."""
-
-    def __init__(self, host: FakeNode, directory: Path, settings: dict[str, Any]) -> None:
-        self.host, self.directory, self._settings = host, directory, settings
-        self.peer = host.peer
-        directory.mkdir()
-
-    def start(self, machine: AnyMachine, **settings: Any) -> AnyGroup:
-        self.machine: Any = machine
-        policy = SnapshotPolicy(keep=1, store=FileSnapshotStore(self.directory / "snapshots"))
-        self.group: AnyGroup = (
-            self.host.groups.with_key(KEY)
-            .with_snapshots(policy)
-            .with_state_machine(machine)
-            .with_log_storage(f"sqlite:///{self.directory}/log.db")
-            .with_consensus_config(
-                fast(forward_timeout=5, query_timeout=5, **{**self._settings, **settings})
-            )
-            .join()
-        )
-        return self.group
-
-    async def restart(self, machine: AnyMachine, **settings: Any) -> AnyGroup:
-        await self.group.close()
-        await self.start(machine, **settings).when().online()
-        return self.group
-
-    async def total_with(self, machine: V1) -> int:
-        """Start the node again, and return its sum."""
-        total: int = await (await self.restart(machine)).query(Total())
-        return total
-
-    async def failure(self, machine: AnyMachine, **settings: Any) -> BaseException | None:
-        """Start the node, and return the error that ends its group before it is online."""
-        with pytest.raises(GroupTerminated) as raised:
-            await self.start(machine, **settings).when().online()
-        await self.group.close()
-        return raised.value.__cause__
+def on_sqlite(directory: Path) -> Settings:
+    """Return the settings of durable members without a data directory. A snapshot prunes the whole log."""
+    numbers = itertools.count()
+    return Settings(
+        directory=None,
+        storage=lambda: f"sqlite:///{directory}/log-{next(numbers)}.db",
+        snapshots={"keep": 1, "store": FileSnapshotStore(directory / "snapshots")},
+        consensus=CONSENSUS,
+    )
 
 
-class Nodes(list[Node]):
-    """The nodes of one group."""
+async def total_with(member: Member, machine: type[V1]) -> int:
+    """Start the member again, and return its sum."""
+    total: int = await (await member.restart(machine=machine)).query(Total())
+    return total
 
-    def __init__(self, world: World, directory: Path) -> None:
-        super().__init__()
-        self._world, self._directory = world, directory
-        self._settings: dict[str, Any] = {}
 
-    async def add(self) -> Node:
-        """Add a node, but do not start it."""
-        directory = self._directory / str(len(self))
-        self.append(Node(await self._world.node(), directory, self._settings))
-        return self[-1]
-
-    async def form(self, *machines: AnyMachine, **settings: Any) -> list[Node]:
-        """Bootstrap the group, and return its nodes in the order of their machines."""
-        # Some tests rely on who leads, so a pause of the process must not cause an election.
-        timeout = 1.0 if len(machines) > 1 else 0.15
-        self._settings = {
-            "bootstrap_expect": len(machines),
-            "election_timeout": timeout,
-            "task_grace_period": 1.0,
-            **settings,
-        }
-        for machine in machines:
-            (await self.add()).start(machine)
-        await asyncio.gather(*(node.group.when().online() for node in self))
-        return list(self)
-
-    async def by_role(self) -> list[Node]:
-        """Return the nodes with the leader first."""
-        leader = await self[0].group.when().leader_elected()
-        return sorted(self, key=lambda node: node.peer != leader)
+async def start_error(member: Member, **changes: Unpack[Settings]) -> BaseException | None:
+    """Start the member, and return the error that ends its group before it is online."""
+    with pytest.raises(GroupTerminated) as raised:
+        await member.start(**changes)
+    await member.stop()
+    return raised.value.__cause__

@@ -18,22 +18,16 @@ from mosaik.replica.apply.versions.activation import Activation
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.additions import NOTE, NOTED, OLD, REFUNDING, STORE_NOTE
 from tests.groups.upgrades.member_calls import lead, read, revision, run
-from tests.groups.upgrades.releases import (
-    Edit,
-    attribute,
-    field,
-    migration,
-    release,
-    version,
-)
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
+from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE, start_error
 from tests.planting import Change, edits, skips
+from tests.support.members import Member, Members
 from tests.support.probes import applier_of, machine_host_of, port_of
 from tests.waiting import until
 
 
-async def conflict(node: Node) -> str:
-    problems = (await node.group.inspect()).problems
+async def conflict(member: Member) -> str:
+    problems = (await member.group.inspect()).problems
     return "".join(each.message for each in problems if each.code == "schemas_differ")
 
 
@@ -115,46 +109,47 @@ def test_generic_model_may_become_a_dataclass() -> None:
     assert repr(dict(harness.machine.orders)) == "{'a': Order(cents=1), 'b': Order(cents=2)}"
 
 
-async def test_sole_node_has_its_additions_in_force_before_it_serves(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD())
-    await node.restart(release(attribute("sold: int = 0"))())
-    assert revision(node) == 1
-    await node.group.close()
-    node.start(release(attribute("sold: int = 0"), NOTE)())
-    await run(node, STORE_NOTE)  # It does not wait for the node to be online.
-    await node.group.close()
-    error = await node.failure(OLD())
+async def test_sole_node_has_its_additions_in_force_before_it_serves(members: Members) -> None:
+    member = await members.start(machine=OLD)
+    await member.restart(machine=release(attribute("sold: int = 0")))
+    assert revision(member) == 1
+    await member.stop()
+    member.join(machine=release(attribute("sold: int = 0"), NOTE))
+    await run(member, STORE_NOTE)  # It does not wait for the node to be online.
+    await member.stop()
+    error = await start_error(member, machine=OLD)
     assert isinstance(error, GroupMismatch)
     assert "field Order.note" in str(error)
 
 
-async def test_addition_waits_for_upgrade_without_auto_upgrade(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    await node.restart(NOTED())
+async def test_addition_waits_for_upgrade_without_auto_upgrade(members: Members) -> None:
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    await member.restart(machine=NOTED)
     with pytest.raises(VersionNotInForce, match=r"Order\.note"):
-        await run(node, STORE_NOTE, key="k")
-    await node.restart(OLD())
-    await node.restart(NOTED())
-    assert await node.group.upgrade() == 1
-    await run(node, STORE_NOTE, key="k")
-    assert await read(node, "self.limit") == "11"
+        await run(member, STORE_NOTE, key="k")
+    await member.restart(machine=OLD)
+    await member.restart(machine=NOTED)
+    assert await member.group.upgrade() == 1
+    await run(member, STORE_NOTE, key="k")
+    assert await read(member, "self.limit") == "11"
 
 
-async def test_default_is_recorded_before_a_command_can_store_it(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    await node.group.close()
-    node.start(release(field("currency: str = 'EUR'"))())
-    await run(node, "self.orders['a'] = Order(1, 'EUR')")
-    await node.restart(release(field("currency: str = 'USD'"))())
-    assert await read(node, "self.orders['a'].currency") == "'EUR'"
+async def test_default_is_recorded_before_a_command_can_store_it(members: Members) -> None:
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    await member.stop()
+    member.join(machine=release(field("currency: str = 'EUR'")))
+    await run(member, "self.orders['a'] = Order(1, 'EUR')")
+    await member.restart(machine=release(field("currency: str = 'USD'")))
+    assert await read(member, "self.orders['a'].currency") == "'EUR'"
 
 
 @pytest.mark.slow
-async def test_addition_waits_until_every_member_runs_the_same(nodes: Nodes) -> None:
-    first, second, third = await nodes.form(OLD(), OLD(), OLD())
-    for node in (first, second):
-        await node.restart(NOTED())
-    await lead(first, nodes)
+async def test_addition_waits_until_every_member_runs_the_same(members: Members) -> None:
+    await members.form(3, machine=OLD)
+    first, second, third = members
+    for member in (first, second):
+        await member.restart(machine=NOTED)
+    await lead(first, members)
     with pytest.raises(VersionNotInForce, match=f"{third.peer.short} lacks field Order.note"):
         await first.group.upgrade()
     assert revision(first) == 0
@@ -162,69 +157,72 @@ async def test_addition_waits_until_every_member_runs_the_same(nodes: Nodes) -> 
     assert await read(third, "self.limit, self.orders['b']") == "(10, Order(cents=2))"
     assert not await conflict(first)
 
-    await third.group.close()  # It may come back with any code.
-    await lead(first, nodes)
+    await third.stop()  # It may come back with any code.
+    await lead(first, members)
     assert revision(first) == 0
     with pytest.raises((Offline, OutcomeUnknown), match=r"Order\.note"):
         await first.group.execute(NOTED.run(STORE_NOTE), idempotency_key="k", timeout=0.1)
     assert revision(first) == 0
-    await third.start(release(NOTE, attribute("sold: int = 0"))()).when().online()
-    await lead(first, nodes)
+    await third.start(machine=release(NOTE, attribute("sold: int = 0")))
+    await lead(first, members)
     assert f"{third.peer.short} differs in attribute Shop.sold" in await conflict(first)
     assert revision(first) == 0
 
-    await third.restart(NOTED())
-    await until(lambda: all(revision(each) == 1 for each in nodes))
+    await third.restart(machine=NOTED)
+    await until(lambda: all(revision(each) == 1 for each in members))
     await run(third, STORE_NOTE, key="k")
     assert await read(second, "self.limit") == "11"
 
 
-async def test_added_command_can_be_rolled_back_unless_a_timer_holds_it(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD())
-    await (await node.restart(REFUNDING())).execute(REFUNDING.refund())
-    await node.restart(OLD())
-    await node.restart(REFUNDING())
-    await run(node, "self.schedule(Shop.refund(), after=600, key='late')")
-    await node.group.close()
-    error = await node.failure(OLD())
+async def test_added_command_can_be_rolled_back_unless_a_timer_holds_it(members: Members) -> None:
+    member = await members.start(machine=OLD)
+    await (await member.restart(machine=REFUNDING)).execute(REFUNDING.refund())
+    await member.restart(machine=OLD)
+    await member.restart(machine=REFUNDING)
+    await run(member, "self.schedule(Shop.refund(), after=600, key='late')")
+    await member.stop()
+    error = await start_error(member, machine=OLD)
     assert isinstance(error, GroupMismatch)
     assert "lacks the command refund, but the timer 'late'" in str(error)
-    await node.restart(REFUNDING())
-    await run(node, "self.cancel('late')")
-    await node.restart(OLD())
+    await member.restart(machine=REFUNDING)
+    await run(member, "self.cancel('late')")
+    await member.restart(machine=OLD)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("new", [NOTED, release(NOTE, version(2))], ids=["addition", "version"])
 async def test_group_that_starts_during_a_rollout_takes_the_older_schema(
-    nodes: Nodes, new: Any
+    members: Members, new: Any
 ) -> None:
-    first, _, third = await nodes.form(new(), new(), OLD())
+    first, _, third = [await members.add(machine=code) for code in (new, new, OLD)]
+    await members.form(3)
     await run(first, "self.orders['a'] = Order(1)")
     assert await read(third, "self.orders['a']") == "Order(cents=1)"
 
 
 async def test_group_whose_leader_restarts_during_the_bootstrap_starts_with_a_schema(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    node = await nodes.add()
+    member = await members.add()
     with pytest.MonkeyPatch.context() as patch:
         skips(bootstrap.decide).plant(patch)
-        port = port_of(node.start(OLD()))
+        port = port_of(member.join(machine=OLD))
         await until(lambda: port.view is not None and port.view.is_leader)
-        await node.group.close()
-    await node.start(release(version(2))(), auto_upgrade=False).when().online()
-    assert (node.group.machine_version, revision(node)) == (2, 0)
+        await member.stop()
+    await member.start(machine=release(version(2)), consensus=MANUAL_UPGRADE)
+    assert (member.group.machine_version, revision(member)) == (2, 0)
 
 
 async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_older_version(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    newer, older = await nodes.add(), await nodes.add()
+    newer, older = await members.add(), await members.add()
     with pytest.MonkeyPatch.context() as patch:
         skips(bootstrap.decide).plant(patch)
-        group = newer.start(release(version(2))(), bootstrap_expect=2)
-        older.start(NOTED(), bootstrap_expect=2)
+        group = newer.join(
+            machine=release(version(2)), consensus=CONSENSUS | {"bootstrap_expect": 2}
+        )
+        older.join(machine=NOTED, consensus=CONSENSUS | {"bootstrap_expect": 2})
         await until(lambda: any(it.declaration for it in port_of(group).bonds))
         spec = machine_spec_codec.decode(machine_host_of(group).activation.initial_spec())
     assert spec == applier_of(older.group).code.declaration
@@ -251,76 +249,78 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
     ids=["old member", "disconnected member", "late decision", "timer"],
 )
 async def test_scenario_detects_its_planted_bug(
-    scenario: Callable[[Nodes], Awaitable[None]],
+    scenario: Callable[[Members], Awaitable[None]],
     bug: Change,
-    nodes: Nodes,
+    members: Members,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bug.plant(monkeypatch)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
-        await scenario(nodes)
+        await scenario(members)
 
 
-async def test_node_replays_a_spec_whose_class_was_renamed_since(nodes: Nodes) -> None:
+async def test_node_replays_a_spec_whose_class_was_renamed_since(members: Members) -> None:
     sale = "Order", "Sale"
     refund = "class Shop(", "@dataclass\nclass Refund:\n    cents: int\n\nclass Shop("
-    (node,) = await nodes.form(OLD())
-    await run(node, "self.orders['a'] = Order(1)")
-    await node.restart(release(sale)())
-    await node.restart(release(sale, refund, attribute("refunds: list[Refund] = []"))())
-    assert await read(node, "self.orders['a']") == "Sale(cents=1)"
+    member = await members.start(machine=OLD)
+    await run(member, "self.orders['a'] = Order(1)")
+    await member.restart(machine=release(sale))
+    await member.restart(machine=release(sale, refund, attribute("refunds: list[Refund] = []")))
+    assert await read(member, "self.orders['a']") == "Sale(cents=1)"
 
 
-async def test_attribute_gets_another_type_only_after_it_was_retired(nodes: Nodes) -> None:
+async def test_attribute_gets_another_type_only_after_it_was_retired(members: Members) -> None:
     as_set = "limit: int = 10", "limit: set[int] = set()"
-    (node,) = await nodes.form(OLD())
-    await node.group.close()
-    assert isinstance(await node.failure(release(as_set)()), GroupMismatch)
-    await node.restart(release(("limit: int", "limit: Annotated[int, Retired(2)]"), version(2))())
-    await node.group.upgrade()
-    await node.restart(release(as_set, version(2))())
-    assert await read(node, "len(self.limit)") == "0"
+    member = await members.start(machine=OLD)
+    await member.stop()
+    assert isinstance(await start_error(member, machine=release(as_set)), GroupMismatch)
+    await member.restart(
+        machine=release(("limit: int", "limit: Annotated[int, Retired(2)]"), version(2))
+    )
+    await member.group.upgrade()
+    await member.restart(machine=release(as_set, version(2)))
+    assert await read(member, "len(self.limit)") == "0"
 
 
 async def test_addition_that_is_too_large_for_the_log_leaves_the_group_running(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    await node.restart(NOTED())
-    limit = len(machine_spec_codec.encode(applier_of(node.group).machine_spec)) - 60
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    await member.restart(machine=NOTED)
+    limit = len(machine_spec_codec.encode(applier_of(member.group).machine_spec)) - 60
     codec: PlainCodec[MachineSpec] = PlainCodec(MachineSpec, limit=limit)
     for module in (machine_spec, activation):
         monkeypatch.setattr(module, "machine_spec_codec", codec)
     with pytest.raises(VersionNotInForce, match="too large"):
-        await node.group.upgrade()
-    await run(node, "self.limit += 1")
+        await member.group.upgrade()
+    await run(member, "self.limit += 1")
 
 
-async def test_new_attribute_that_a_migration_only_reads_can_be_removed(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD())
-    await run(node, "pass")
+async def test_new_attribute_that_a_migration_only_reads_can_be_removed(members: Members) -> None:
+    member = await members.start(machine=OLD)
+    await run(member, "pass")
     added = attribute("sold: int = 3"), attribute("notes: dict[str, str] = {}")
-    await node.restart(release(version(2), *added, migration("self.sold, self.notes"))())
-    assert await node.group.upgrade() == 2
-    await node.restart(release(version(2))())
-    assert await read(node, "self.limit") == "10"
+    await member.restart(machine=release(version(2), *added, migration("self.sold, self.notes")))
+    assert await member.group.upgrade() == 2
+    await member.restart(machine=release(version(2)))
+    assert await read(member, "self.limit") == "10"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_used", [False, True])
 async def test_migration_runs_with_the_defaults_that_come_into_force(
-    nodes: Nodes, is_used: bool
+    members: Members, is_used: bool
 ) -> None:
-    (node,) = await nodes.form(OLD())
-    await run(node, "self.orders['a'] = Order(1)")
+    member = await members.start(machine=OLD)
+    await run(member, "self.orders['a'] = Order(1)")
     abandoned = release(field("it: int = 1"), attribute("it: int = 1"))
-    await node.restart(abandoned(), auto_upgrade=False)
-    await run(node, "self.it, self.orders" if is_used else "pass")
+    await member.restart(machine=abandoned, consensus=MANUAL_UPGRADE)
+    await run(member, "self.it, self.orders" if is_used else "pass")
     migrate = migration("self.limit = self.orders['a'].it; self.it = 1")
     corrected = release(version(2), field("it: int = 2"), attribute("it: int = 2"), migrate)
-    await node.restart(corrected(), auto_upgrade=True)
-    assert await node.group.upgrade() == 2
+    await member.restart(machine=corrected, consensus=CONSENSUS | {"auto_upgrade": True})
+    assert await member.group.upgrade() == 2
     default = 1 if is_used else 2
-    assert await read(node, "self.it, self.limit, self.orders['a'].it") == str(
+    assert await read(member, "self.it, self.limit, self.orders['a'].it") == str(
         (1, default, default)
     )

@@ -6,7 +6,7 @@ from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
 from tests.groups.upgrades.additions import OLD
 from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import attribute, field, release
-from tests.groups.upgrades.support import Nodes
+from tests.support.members import Members
 
 #: How to add it, how to store its default, and how to read it.
 PARTS = {
@@ -15,16 +15,17 @@ PARTS = {
 }
 
 
-async def deploy_branches(nodes: Nodes, part: str, rival: str) -> None:
+async def deploy_branches(members: Members, part: str, rival: str) -> None:
     """Let the first node use the default 5, and then a node with the rival line lead."""
     add, store, _ = PARTS[part]
-    first, second, third = await nodes.form(OLD(), OLD(), OLD())
-    await first.restart(release(add("it: int = 5"))())
-    for node in second, third:
-        await node.restart(release(add(rival))())
-    await lead(first, nodes)
+    await members.form(3, machine=OLD)
+    first, second, third = members
+    await first.restart(machine=release(add("it: int = 5")))
+    for member in second, third:
+        await member.restart(machine=release(add(rival)))
+    await lead(first, members)
     await run(first, store)
-    await lead(second, nodes)
+    await lead(second, members)
 
 
 @pytest.mark.slow
@@ -33,29 +34,29 @@ async def deploy_branches(nodes: Nodes, part: str, rival: str) -> None:
     [("field", "it: str = 'x'"), ("field", "it: str = None"), ("attribute", "it: str = 'x'")],
 )
 async def test_leader_with_another_type_keeps_a_used_default(
-    nodes: Nodes, part: str, rival: str
+    members: Members, part: str, rival: str
 ) -> None:
     add, store, path = PARTS[part]
-    await deploy_branches(nodes, part, rival)
-    _, second, third = nodes
+    await deploy_branches(members, part, rival)
+    _, second, third = members
     with pytest.raises(CodecError, match=r"\.it does not allow the default"):
         await read(second, path)
     for statement in store, f"try: {path}\nexcept Exception: pass":
         with pytest.raises(CommandFailed, match=r"\.it does not allow the default"):
             await run(second, statement)
     await run(third, "self.limit += 1")
-    await third.restart(release(add("it: int | str | None = 'x'"))())
-    await lead(third, nodes)
+    await third.restart(machine=release(add("it: int | str | None = 'x'")))
+    await lead(third, members)
     assert await read(third, f"{path}, self.limit") == "(5, 11)"
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("part", PARTS)
 async def test_type_that_lacks_a_used_default_does_not_come_into_force(
-    nodes: Nodes, part: str
+    members: Members, part: str
 ) -> None:
-    await deploy_branches(nodes, part, "it: str = 'x'")
-    first, second, _ = nodes
+    await deploy_branches(members, part, "it: str = 'x'")
+    first, second, _ = members
     await first.group.leave()
     with pytest.raises(VersionNotInForce, match=r"\.it does not allow the default"):
         await second.group.upgrade()
@@ -64,6 +65,6 @@ async def test_type_that_lacks_a_used_default_does_not_come_into_force(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", PARTS)
-async def test_leader_with_another_default_reads_the_used_one(nodes: Nodes, part: str) -> None:
-    await deploy_branches(nodes, part, "it: int = 6")
-    assert await read(nodes[1], PARTS[part][2]) == "5"
+async def test_leader_with_another_default_reads_the_used_one(members: Members, part: str) -> None:
+    await deploy_branches(members, part, "it: int = 6")
+    assert await read(members[1], PARTS[part][2]) == "5"

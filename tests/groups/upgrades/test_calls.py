@@ -1,4 +1,7 @@
-"""The calls of members and clients while three members move to code with unmarked changes."""
+"""The calls of members and clients while three members move to code with unmarked changes.
+
+Rollouts run in the simulator, which repeats the timing of calls and restarts exactly.
+"""
 
 from typing import Any
 

@@ -1,4 +1,7 @@
-"""A client sends no call whose arguments or result the member's code would read as other values."""
+"""A client sends no call whose arguments or result the member's code would read as other values.
+
+Rollouts run in the simulator, which repeats the timing of calls and restarts exactly.
+"""
 
 import pytest
 

@@ -8,7 +8,8 @@ from tests.groups.upgrades.harness_calls import deploy, read, run, started
 from tests.groups.upgrades.indexes import BY_CENTS, TWINS, UNIQUE
 from tests.groups.upgrades.member_calls import run as run_on
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import CONSENSUS
+from tests.support.members import Members
 
 MODEL = "@dataclass\nclass Order", "class Order(pydantic.BaseModel, extra='allow')"
 COUNT, RETIRED = field("count: int = 0"), field("count: Annotated[int, Retired()] = 0")
@@ -167,12 +168,12 @@ def test_class_that_shared_its_name_is_found_by_the_tag_with_its_module() -> Non
     assert read(harness, "self.of_A['b'] is A.Status.OPEN") == "True"
 
 
-async def test_status_names_the_rows_that_prevent_a_unique_index(nodes: Nodes) -> None:
+async def test_status_names_the_rows_that_prevent_a_unique_index(members: Members) -> None:
     old = release(BY_CENTS)
-    (node,) = await nodes.form(old())
-    await node.group.execute(old.run(TWINS))
-    await node.restart(release(UNIQUE)())
-    assert "'a' and 'b'" in str((await node.group.inspect()).problems)
+    member = await members.start(machine=old)
+    await member.group.execute(old.run(TWINS))
+    await member.restart(machine=release(UNIQUE))
+    assert "'a' and 'b'" in str((await member.group.inspect()).problems)
 
 
 MARKS = {
@@ -186,29 +187,35 @@ MARKS = {
 @pytest.mark.parametrize("marked", [0, 1])
 @pytest.mark.timeout(60)
 async def test_group_starts_from_code_with_and_without_a_mark(
-    nodes: Nodes, mark: str, marked: int
+    members: Members, mark: str, marked: int
 ) -> None:
     old, new = release(PUT_ORDER), release(PUT_ORDER, MARKS[mark])
-    members = sorted([await nodes.add(), await nodes.add()], key=lambda it: it.peer)
-    for at, node in enumerate(members):
-        node.start((new if at == marked else old)(), bootstrap_expect=2, election_timeout=1.0)
-    for node in members:
-        await node.group.when().online()
-        await run_on(node, "self.orders['a'] = Order(1)")
+    by_peer = sorted([await members.add(), await members.add()], key=lambda it: it.peer)
+    for at, member in enumerate(by_peer):
+        member.join(
+            machine=new if at == marked else old,
+            consensus=CONSENSUS | {"bootstrap_expect": 2, "election_timeout": 1.0},
+        )
+    for member in by_peer:
+        await member.group.when().online()
+        await run_on(member, "self.orders['a'] = Order(1)")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("newer", [0, 1])
 @pytest.mark.timeout(60)
 async def test_first_migration_stores_no_attribute_that_a_member_lacks(
-    nodes: Nodes, newer: int
+    members: Members, newer: int
 ) -> None:
     shared = version(2), migration("getattr(self, 'it', 0)")
     old, new = release(*shared), release(*shared, attribute("it: int = 1"))
-    members = sorted([await nodes.add(), await nodes.add()], key=lambda it: it.peer)
-    for at, node in enumerate(members):
-        node.start((new if at == newer else old)(), bootstrap_expect=2, election_timeout=1.0)
-    for node in members:
-        await node.group.when().online()
-        await run_on(node, "pass")
-        assert "it" not in node.machine._mosaik_runner.rows.heads
+    by_peer = sorted([await members.add(), await members.add()], key=lambda it: it.peer)
+    for at, member in enumerate(by_peer):
+        member.join(
+            machine=new if at == newer else old,
+            consensus=CONSENSUS | {"bootstrap_expect": 2, "election_timeout": 1.0},
+        )
+    for member in by_peer:
+        await member.group.when().online()
+        await run_on(member, "pass")
+        assert "it" not in member.machine._mosaik_runner.rows.heads

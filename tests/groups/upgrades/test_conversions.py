@@ -20,8 +20,8 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
-from tests.groups.upgrades.support import Nodes
 from tests.planting import Change, edits, returns
+from tests.support.members import Members
 
 CLASSES: Final = (
     "class Plan",
@@ -226,16 +226,16 @@ def test_widened_keys_can_be_stored_although_they_need_one_row(of: str, key: str
 
 
 @pytest.mark.slow
-async def test_group_takes_reads_and_writes_at_each_step_of_the_rollout(nodes: Nodes) -> None:
+async def test_group_takes_reads_and_writes_at_each_step_of_the_rollout(members: Members) -> None:
     old, new = code("str", KIND, BY_KIND), code("Kind", KIND, BY_KIND, TABLE)
-    members = await nodes.form(old(), old(), old())
+    await members.form(3, machine=old)
     codes = [old] * 3
     for step, restarted in enumerate(members):
-        await restarted.restart(new())
+        await restarted.restart(machine=new)
         codes[step] = new
-        for at, (node, own) in enumerate(zip(members, codes, strict=True)):
-            await node.group.execute(own.run(f"self.orders['{step}{at}'] = Order(1, k('shop'))"))
-            seen = await node.group.query(
+        for at, (member, own) in enumerate(zip(members, codes, strict=True)):
+            await member.group.execute(own.run(f"self.orders['{step}{at}'] = Order(1, k('shop'))"))
+            seen = await member.group.query(
                 own.read("{type(it.kind) is K for it in self.orders.values()}")
             )
             assert seen == "{True}"

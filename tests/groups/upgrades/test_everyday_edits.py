@@ -13,7 +13,8 @@ import pytest
 from mosaik import cli
 from mosaik.errors import GroupMismatch, VersionNotInForce
 from tests.groups.upgrades.releases import Edit, release
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import start_error
+from tests.support.members import Member, Members
 
 SOURCE: Final = """
 from collections import deque
@@ -316,57 +317,57 @@ def test_check_gives_everyday_edit_its_verdict(
 class Deployment:
     """A group of shops, which sells one item after each restart."""
 
-    def __init__(self, nodes: Nodes) -> None:
-        self._nodes = nodes
+    def __init__(self, members: Members) -> None:
+        self._members = members
         self._sales = 0
 
     async def run(self, statement: str) -> None:
-        node = self._nodes[0]
-        await node.group.execute(node.machine.__class__.run(statement))
+        member = self._members[0]
+        await member.group.execute(member.machine.__class__.run(statement))
 
     async def read(self, expression: str) -> set[str]:
-        return {await it.group.query(it.machine.__class__.read(expression)) for it in self._nodes}
+        return {await it.group.query(it.machine.__class__.read(expression)) for it in self._members}
 
     async def roll_out(self, shop: Any) -> None:
-        for node in self._nodes:
-            await node.restart(shop())
+        for member in self._members:
+            await member.restart(machine=shop)
             self._sales += 1
             # All but the first are retries, some of them with other code.
-            assert {await self._sell(each) for each in self._nodes} == {self._sales}
+            assert {await self._sell(each) for each in self._members} == {self._sales}
 
-    async def _sell(self, node: Node) -> object:
-        module = sys.modules[type(node.machine).__module__]
+    async def _sell(self, member: Member) -> object:
+        module = sys.modules[type(member.machine).__module__]
         command = module.Shop.sell(module.Item("nut"), 1)
-        return (await node.group.execute(command, idempotency_key=f"sale {self._sales}")).result
+        return (await member.group.execute(command, idempotency_key=f"sale {self._sales}")).result
 
     async def take(self, step: Step, shop: Any) -> None:
-        node = self._nodes[0]
-        deployed: Any = node.machine.__class__
+        member = self._members[0]
+        deployed: Any = member.machine.__class__
         if step.verdict == NEEDS_MARK:
-            await node.group.close()
-            assert isinstance(await node.failure(shop()), GroupMismatch)
-            await node.restart(deployed())
+            await member.stop()
+            assert isinstance(await start_error(member, machine=shop), GroupMismatch)
+            await member.restart(machine=deployed)
             return
         if step.misfit:
             await self.run(step.misfit)
             before = await self.read("self.orders[2]")
             await self.roll_out(shop)
             with pytest.raises(VersionNotInForce, match=r"orders\[2\]"):
-                await node.group.upgrade()
+                await member.group.upgrade()
             await self.roll_out(deployed)
             assert await self.read("self.orders[2]") == before
             await self.run(step.repair)
         await self.roll_out(shop)
-        assert await node.group.upgrade() == 1
+        assert await member.group.upgrade() == 1
         await self.run(step.then)
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("name", EDITS)
-async def test_group_keeps_its_data_through_everyday_edit(name: str, nodes: Nodes) -> None:
-    case, deployment = EDITS[name], Deployment(nodes)
+async def test_group_keeps_its_data_through_everyday_edit(name: str, members: Members) -> None:
+    case, deployment = EDITS[name], Deployment(members)
     first, *shops = releases_of(case)
-    await nodes.form(first(), first(), first())
+    await members.form(3, machine=first)
     await deployment.run(DATA)
     everything = "dict(self.orders), dict(self.stock)"
     before = await deployment.read(everything)

@@ -11,7 +11,8 @@ from tests.groups.upgrades.additions import OLD
 from tests.groups.upgrades.indexes import TWINS
 from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import CONSENSUS
+from tests.support.members import Members
 
 MARK = "IndexOf('orders', 'cents', unique=True)"
 
@@ -24,42 +25,47 @@ INDEXED = release(index())
 
 
 @pytest.mark.slow
-async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD())
-    await run(node, TWINS)
-    await node.restart(INDEXED())
+async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(
+    members: Members,
+) -> None:
+    member = await members.start(machine=OLD)
+    await run(member, TWINS)
+    await member.restart(machine=INDEXED)
     with pytest.raises(VersionNotInForce, match=r"orders\['a'\] and orders\['b'\] both have 1"):
-        await node.group.upgrade()
-    assert "schema_failed" in [it.code for it in (await node.group.inspect()).problems]
+        await member.group.upgrade()
+    assert "schema_failed" in [it.code for it in (await member.group.inspect()).problems]
     with pytest.raises(VersionNotInForce, match=r"reads the index Shop\.by"):
-        await read(node, "self.by")
-    await node.restart(OLD())
-    await node.restart(INDEXED())
-    await run(node, "self.orders['b'].cents = 2")
-    await node.group.upgrade()
-    assert await read(node, "self.by") == "Table({1: 'a', 2: 'b'})"
+        await read(member, "self.by")
+    await member.restart(machine=OLD)
+    await member.restart(machine=INDEXED)
+    await run(member, "self.orders['b'].cents = 2")
+    await member.group.upgrade()
+    assert await read(member, "self.by") == "Table({1: 'a', 2: 'b'})"
     with pytest.raises(DuplicateKey):
-        await run(node, TWINS)
-    await node.restart(OLD())
-    await run(node, TWINS)
+        await run(member, TWINS)
+    await member.restart(machine=OLD)
+    await run(member, TWINS)
 
 
-async def test_weak_query_before_the_first_entry_reads_an_index(nodes: Nodes) -> None:
-    group = (await nodes.add()).start(INDEXED(), bootstrap_expect=3)
+async def test_weak_query_before_the_first_entry_reads_an_index(members: Members) -> None:
+    group = (
+        await members.join(machine=INDEXED, consensus=CONSENSUS | {"bootstrap_expect": 3})
+    ).group
     assert await group.query(INDEXED.read("len(self.by)"), Consistency.WEAK) == "0"
 
 
 @pytest.mark.slow
-async def test_index_waits_for_a_member_with_the_earlier_code(nodes: Nodes) -> None:
-    new, other, old = await nodes.form(OLD(), OLD(), OLD())
-    for node in new, other:
-        await node.restart(INDEXED())
-    await lead(new, nodes)
+async def test_index_waits_for_a_member_with_the_earlier_code(members: Members) -> None:
+    await members.form(3, machine=OLD)
+    new, other, old = members
+    for member in new, other:
+        await member.restart(machine=INDEXED)
+    await lead(new, members)
     with pytest.raises(QueryOffline, match="not in force yet"):
         await read(new, "self.by")
-    await lead(old, nodes)
+    await lead(old, members)
     await run(old, "self.orders['a'] = Order(1)")
-    await old.restart(INDEXED())
+    await old.restart(machine=INDEXED)
     await old.group.upgrade()
     assert await read(new, "self.by") == "Table({1: 'a'})"
 

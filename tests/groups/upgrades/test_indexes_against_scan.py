@@ -18,8 +18,9 @@ from mosaik.machines.machine.sweeps import store
 from mosaik.machines.machine.sweeps.slices import Slice
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.support import Nodes, record_without_sweeping
+from tests.groups.upgrades.support import record_without_sweeping
 from tests.planting import Change, edits, skips
+from tests.support.members import Members
 
 #: The first two are an hour apart, and equal to Python.
 TIMES: Final = [
@@ -244,47 +245,47 @@ def test_planted_bug_at_the_cursor_is_detected(name: str, monkeypatch: pytest.Mo
         check_unfinished_builds(40)
 
 
-async def check_in_group(nodes: Nodes) -> None:
+async def check_in_group(members: Members) -> None:
     random = Random(1)
-    await nodes.form(Plain(), Plain(), Plain())
+    await members.form(3, machine=Plain)
 
     async def work(leader: Any, suffix: str) -> None:
         await leader.group.execute(Plain.run("!"))
-        current, *_ = await nodes.by_role()
+        current, *_ = await members.leader_first()
         if current is not leader:
             await current.group.transfer_leadership(leader.peer)
         for _ in range(15):
             with suppress(DuplicateKey):
-                await random.choice(nodes).group.execute(Plain.run(f"{random.random()}{suffix}"))
+                await random.choice(members).group.execute(Plain.run(f"{random.random()}{suffix}"))
 
-    for node in nodes[:2]:
-        await node.restart(Indexed())
-        await work(node, "!")
-        await work(nodes[2], "!")
+    for member in members[:2]:
+        await member.restart(machine=Indexed)
+        await work(member, "!")
+        await work(members[2], "!")
         with pytest.raises(VersionNotInForce, match=r"reads the index Indexed\.by_due"):
-            await node.group.query(Indexed.matches())
-    await nodes[2].restart(Indexed())
-    await nodes[2].group.upgrade()
-    for node in (*nodes, *nodes):
+            await member.group.query(Indexed.matches())
+    await members[2].restart(machine=Indexed)
+    await members[2].group.upgrade()
+    for member in (*members, *members):
         if random.randrange(2):
-            await node.group.snapshot()
-        await node.restart(Indexed())
-        assert await node.group.query(Indexed.matches())
-        await work(node, "")
-        for each in nodes:
+            await member.group.snapshot()
+        await member.restart(machine=Indexed)
+        assert await member.group.query(Indexed.matches())
+        await work(member, "")
+        for each in members:
             assert await each.group.query(Indexed.matches())
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("sliced")
-async def test_added_index_equals_a_scan_across_restarts(nodes: Nodes) -> None:
-    await check_in_group(nodes)
+async def test_added_index_equals_a_scan_across_restarts(members: Members) -> None:
+    await check_in_group(members)
 
 
 @pytest.mark.slow
 async def test_index_that_is_built_empty_is_detected_in_a_group(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     BUGS["is built empty"].plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await check_in_group(nodes)
+        await check_in_group(members)

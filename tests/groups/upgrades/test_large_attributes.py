@@ -29,8 +29,9 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
-from tests.groups.upgrades.support import Node, Nodes, record_without_sweeping
+from tests.groups.upgrades.support import MANUAL_UPGRADE, record_without_sweeping
 from tests.planting import Change, edits, returns
+from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
 
@@ -184,98 +185,98 @@ def test_migration_maintains_an_unfinished_index_or_completes_it_to_read_it(read
     assert harness.machine.by == {it.cents: key for key, it in harness.machine.orders.items()}
 
 
-async def filled_node(nodes: Nodes, *changes: Edit) -> Node:
-    (node,) = await nodes.form(release(*changes)())
+async def filled_node(members: Members, *changes: Edit) -> Member:
+    member = await members.start(machine=release(*changes))
     for start in range(0, ROWS, 100):
-        await group.run(node, FILL.replace(str(ROWS), f"{start}, {start + 100}"))
-    return node
+        await group.run(member, FILL.replace(str(ROWS), f"{start}, {start + 100}"))
+    return member
 
 
-def shows_only_operators(node: Node, key: str) -> bool:
-    reports = (build_report(replica_of(node.group), is_public=each) for each in (False, True))
+def shows_only_operators(member: Member, key: str) -> bool:
+    reports = (build_report(replica_of(member.group), is_public=each) for each in (False, True))
     return [repr(key).encode() in msgspec.json.encode(each) for each in reports] == [True, False]
 
 
-async def test_duplicate_stops_only_the_index_until_a_command_removes_it(nodes: Nodes) -> None:
-    node = await filled_node(nodes, FAX)
-    await group.run(node, "self.orders['400'].cents = 3")
-    await node.restart(release(FAX, UNIQUE, attribute("new: int = 0"))())
+async def test_duplicate_stops_only_the_index_until_a_command_removes_it(members: Members) -> None:
+    member = await filled_node(members, FAX)
+    await group.run(member, "self.orders['400'].cents = 3")
+    await member.restart(machine=release(FAX, UNIQUE, attribute("new: int = 0")))
     with pytest.raises(VersionNotInForce, match="the rows '3' and '400' have the same value"):
-        await node.group.upgrade()
-    report = await node.group.inspect()
+        await member.group.upgrade()
+    report = await member.group.inspect()
     assert [(it.kind, it.name, it.done) for it in report.sweeps] == [("index", "by", 400)]
     assert "schema_work_stopped" in [it.code for it in report.problems]
-    assert shows_only_operators(node, "400")
+    assert shows_only_operators(member, "400")
     with pytest.raises(VersionNotInForce, match=r"being built \(400 of 600 rows"):
-        await group.read(node, "self.by")
+        await group.read(member, "self.by")
     with pytest.raises(ConfigError, match="mosaik's own"):
-        await node.group.timers.cancel("@index by")
-    await group.run(node, "self.cancel('@index by'); self.new = self.orders['400'].cents = 400")
-    await node.group.upgrade()
-    assert await group.read(node, "len(self.by)") == str(ROWS)
+        await member.group.timers.cancel("@index by")
+    await group.run(member, "self.cancel('@index by'); self.new = self.orders['400'].cents = 400")
+    await member.group.upgrade()
+    assert await group.read(member, "len(self.by)") == str(ROWS)
     with pytest.raises(DuplicateKey):
-        await group.run(node, "self.orders['599'].cents = 3")
+        await group.run(member, "self.orders['599'].cents = 3")
 
 
 async def test_commands_go_on_while_the_leader_checks_the_rows(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = await filled_node(nodes, WIDE_FAX)
-    await group.run(node, "self.orders['7'] = Order(7, fax=None)")
+    member = await filled_node(members, WIDE_FAX)
+    await group.run(member, "self.orders['7'] = Order(7, fax=None)")
     with monkeypatch.context() as patch:
         patch.setattr(Readiness, "_run_slice", Readiness._schedule)  # The check does not advance.
-        await node.restart(release(FAX, field("tax: int = 7"))(), auto_upgrade=False)
-        upgrade = asyncio.create_task(node.group.upgrade())
-        await until(lambda: machine_host_of(node.group).activation.obstacle is not None)
-        await group.run(node, "self.orders['8'] = Order(-8)")
-        report = await node.group.inspect()
+        await member.restart(machine=release(FAX, field("tax: int = 7")), consensus=MANUAL_UPGRADE)
+        upgrade = asyncio.create_task(member.group.upgrade())
+        await until(lambda: machine_host_of(member.group).activation.obstacle is not None)
+        await group.run(member, "self.orders['8'] = Order(-8)")
+        report = await member.group.inspect()
         assert report.pending_reason == "the leader is checking the rows"
         assert [(it.kind, it.total) for it in report.sweeps] == [("check", ROWS)]
-    for attempt in upgrade, node.group.upgrade():
+    for attempt in upgrade, member.group.upgrade():
         with pytest.raises(VersionNotInForce, match=r"orders\['7'\] holds None"):
             await attempt
-    assert shows_only_operators(node, "7")
-    await group.run(node, "del self.orders['7']")
-    await node.group.upgrade()
-    assert not (await node.group.inspect()).pending_changes
+    assert shows_only_operators(member, "7")
+    await group.run(member, "del self.orders['7']")
+    await member.group.upgrade()
+    assert not (await member.group.inspect()).pending_changes
 
 
 @pytest.mark.slow
-async def test_error_in_the_check_fails_the_upgrade_and_not_the_leader(nodes: Nodes) -> None:
+async def test_error_in_the_check_fails_the_upgrade_and_not_the_leader(members: Members) -> None:
     tag = "class Plan", "@dataclass(frozen=True)\nclass Tag:\n    size: int\n\nclass Plan"
     tags = FAX, tag, field("tags: dict[Tag, int] | None = None")
     plain = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
-    node = await filled_node(nodes, *tags, plain)
-    await group.run(node, "self.orders['5'].tags = {Tag(0): 1}")
+    member = await filled_node(members, *tags, plain)
+    await group.run(member, "self.orders['5'].tags = {Tag(0): 1}")
     faulty = "size: int", "size: int\n    def __hash__(self): return 1 // self.size"
-    await node.restart(release(*tags, UNIQUE, faulty)())
+    await member.restart(machine=release(*tags, UNIQUE, faulty))
     with pytest.raises(VersionNotInForce, match="ZeroDivisionError"):
-        await node.group.upgrade()
-    await group.run(node, "self.limit = 3")
+        await member.group.upgrade()
+    await group.run(member, "self.limit = 3")
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
-    nodes: Nodes, is_cancelled: bool
+    members: Members, is_cancelled: bool
 ) -> None:
     dividing = backfill("row.fax = str(1 / (row.cents - 50))")
-    node = await filled_node(nodes, FAX, dividing)
-    await group.run(node, "self.context.start(Shop.each(), key='k')")
-    await node.restart(release(FAX, dividing, version(2))())
+    member = await filled_node(members, FAX, dividing)
+    await group.run(member, "self.context.start(Shop.each(), key='k')")
+    await member.restart(machine=release(FAX, dividing, version(2)))
     with pytest.raises(VersionNotInForce, match=r"ZeroDivisionError at Shop\.orders\['50'\]"):
-        await node.group.upgrade()
-    assert "backfill_stopped" in [it.code for it in (await node.group.inspect()).problems]
-    assert shows_only_operators(node, "50")
-    assert await node.group.timers.retry("k")
-    assert not await node.group.timers.retry("other")
+        await member.group.upgrade()
+    assert "backfill_stopped" in [it.code for it in (await member.group.inspect()).problems]
+    assert shows_only_operators(member, "50")
+    assert await member.group.timers.retry("k")
+    assert not await member.group.timers.retry("other")
     if is_cancelled:
-        assert await node.group.timers.cancel("k")
+        assert await member.group.timers.cancel("k")
     else:
-        await group.run(node, "del self.orders['50']")
-        await node.group.timers.retry("k")
-    await node.group.when().machine_version(2)
-    untouched = await group.read(node, "sum(it.fax == 'secret' for it in self.orders.values())")
+        await group.run(member, "del self.orders['50']")
+        await member.group.timers.retry("k")
+    await member.group.when().machine_version(2)
+    untouched = await group.read(member, "sum(it.fax == 'secret' for it in self.orders.values())")
     assert untouched == str(ROWS - 50 if is_cancelled else 0)
 
 

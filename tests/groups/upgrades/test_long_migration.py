@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from mosaik import Machine, command
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
-from tests.groups.upgrades.support import Nodes
+from tests.support.members import Members
 from tests.support.probes import machine_host_of
 
 
@@ -23,22 +23,24 @@ class New(Old, version=2):
         self.total += 100
 
 
-async def test_migration_is_discarded_if_a_member_is_rolled_back_meanwhile(nodes: Nodes) -> None:
-    await nodes.form(Old(), Old(), Old())
-    for node in (nodes[0], nodes[1]):
-        await node.restart(New())
-    group, last = nodes[0].group, nodes[2]
-    if (leader := (await nodes.by_role())[0]) is not nodes[0]:
-        await leader.group.transfer_leadership(nodes[0].peer)
+async def test_migration_is_discarded_if_a_member_is_rolled_back_meanwhile(
+    members: Members,
+) -> None:
+    await members.form(3, machine=Old)
+    for member in (members[0], members[1]):
+        await member.restart(machine=New)
+    group, last = members[0].group, members[2]
+    if (leader := (await members.leader_first())[0]) is not members[0]:
+        await leader.group.transfer_leadership(members[0].peer)
     work = machine_host_of(group).leader
     assert isinstance(work, MachineLeader)
     evaluator, held = work.evaluator, asyncio.Queue[Callable[[], None]]()
     spawn, evaluator._spawn = evaluator._spawn, held.put_nowait
-    await last.restart(New())
+    await last.restart(machine=New)
     migrate = await held.get()
     evaluator._spawn = spawn
 
-    await last.restart(Old())
+    await last.restart(machine=Old)
     applied = group.applied
     spawn(migrate)
     await group.when().committed().reaches(applied + 1)
@@ -46,6 +48,6 @@ async def test_migration_is_discarded_if_a_member_is_rolled_back_meanwhile(nodes
     assert (await group.execute(New.add())).result == 1
     assert group.machine_version == 1
 
-    await last.restart(New())
+    await last.restart(machine=New)
     assert await group.upgrade() == 2
     assert (await group.execute(New.add())).result == 102

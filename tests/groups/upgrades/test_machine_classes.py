@@ -10,7 +10,8 @@ import pytest
 
 from mosaik import Machine, Since, command
 from mosaik.errors import VersionNotInForce
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import MANUAL_UPGRADE
+from tests.support.members import Members
 
 
 class Size(StrEnum):
@@ -56,37 +57,37 @@ class Repriced(ShopV2):
     price: int = 20
 
 
-async def test_model_keeps_its_unset_fields_in_a_session(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
+async def test_model_keeps_its_unset_fields_in_a_session(members: Members) -> None:
+    member = await members.start(machine=Shop)
     patch = Shop.patch(Patch(price=3))
-    assert (await node.group.execute(patch)).result == ["price"]
-    assert (await node.group.execute(patch, idempotency_key="a")).result == ["price"]
+    assert (await member.group.execute(patch)).result == ["price"]
+    assert (await member.group.execute(patch, idempotency_key="a")).result == ["price"]
 
 
-async def test_execute_keeps_the_order_of_a_dict(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop())
-    assert (await node.group.execute(Shop.first({"b": 1, "a": 2}))).result == "b"
+async def test_execute_keeps_the_order_of_a_dict(members: Members) -> None:
+    member = await members.start(machine=Shop)
+    assert (await member.group.execute(Shop.first({"b": 1, "a": 2}))).result == "b"
 
 
-async def test_new_argument_that_only_decodes_to_its_default_is_refused(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Shop(), auto_upgrade=False)
-    group = await node.restart(ShopV2())
+async def test_new_argument_that_only_decodes_to_its_default_is_refused(members: Members) -> None:
+    member = await members.start(machine=Shop, consensus=MANUAL_UPGRADE)
+    group = await member.restart(machine=ShopV2)
     order: Any = ShopV2.order
     for call in (order(1, size="small"), order(1, extras=[])):
         for key in (None, "a"):
             with pytest.raises(VersionNotInForce, match=r"size|extras"):
                 await group.execute(call, idempotency_key=key)
     await group.execute(order(1, size=Size.SMALL))
-    assert (await (await node.restart(Shop())).execute(Shop.order(2))).result == 20
+    assert (await (await member.restart(machine=Shop)).execute(Shop.order(2))).result == 20
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_default_of_an_attribute_keeps_its_value(
-    nodes: Nodes, has_snapshot: bool
+    members: Members, has_snapshot: bool
 ) -> None:
-    (node,) = await nodes.form(Shop())
-    await node.group.execute(Shop.order(1))
+    member = await members.start(machine=Shop)
+    await member.group.execute(Shop.order(1))
     if has_snapshot:
-        await node.group.snapshot()
-    assert (await (await node.restart(Repriced())).execute(Repriced.order(1))).result == 10
+        await member.group.snapshot()
+    assert (await (await member.restart(machine=Repriced)).execute(Repriced.order(1))).result == 10

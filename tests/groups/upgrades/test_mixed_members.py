@@ -28,8 +28,9 @@ from mosaik.services.purge.member import purger_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.member_calls import lead, problems, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE
 from tests.planting import Change, edits, returns, skips
+from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, mesh_of, replica_of, view_of
 from tests.waiting import until
 
@@ -47,39 +48,39 @@ WIDE, NARROW = (release(ADD, field(f"city: {each} = ''")) for each in ("str | No
 STORE_NONE = "self.orders['a'] = Order(1, None)"
 
 
-def term(node: Node) -> int:
-    view = view_of(node.group)
+def term(member: Member) -> int:
+    view = view_of(member.group)
     assert view is not None
     return view.term
 
 
-async def elect(node: Node, nodes: Nodes) -> None:
+async def elect(member: Member, members: Members) -> None:
     """Make a node the leader as an election would, without a pin."""
     await asyncio.sleep(0.5)  # virtual time, in which it connects and catches up
-    leader = (await nodes.by_role())[0]
-    await leadership._request_transfer(replica_of(leader.group), node.peer)
+    leader = (await members.leader_first())[0]
+    await leadership._request_transfer(replica_of(leader.group), member.peer)
 
 
-async def only_new_code_runs(nodes: Nodes, **settings: Any) -> tuple[Node, Node, Node]:
+async def only_new_code_runs(members: Members, **settings: Any) -> tuple[Member, Member, Member]:
     """Return the leader, a follower, and the last member with the old code, which is stopped."""
-    first, second, last = await nodes.form(OLD(), OLD(), OLD(), **settings)
-    for node in first, second:
-        await node.restart(NEW())
-    await last.group.close()
-    await lead(first, nodes)
+    await members.form(3, machine=OLD, consensus=CONSENSUS | settings)
+    first, second, last = members
+    for member in first, second:
+        await member.restart(machine=NEW)
+    await last.stop()
+    await lead(first, members)
     return first, second, last
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
 async def test_rollout_of_a_table_that_a_command_writes_fails_no_call(
-    nodes: Nodes, order: tuple[int, ...]
+    members: Members, order: tuple[int, ...]
 ) -> None:
-    await nodes.form(OLD(), OLD(), OLD())
-    by_role, results = await nodes.by_role(), list[int]()
-    for node in (by_role[at] for at in order):
-        others = [each for each in nodes if each is not node]
-        deploy = asyncio.create_task(node.restart(NEW()))
+    by_role, results = await members.form(3, machine=OLD), list[int]()
+    for member in (by_role[at] for at in order):
+        others = [each for each in members if each is not member]
+        deploy = asyncio.create_task(member.restart(machine=NEW))
         while not deploy.done():
             calls = [
                 it.group.execute(it.machine.__class__.add()) for it in others for _ in range(2)
@@ -87,18 +88,20 @@ async def test_rollout_of_a_table_that_a_command_writes_fails_no_call(
             results += [each.result for each in await asyncio.gather(*calls)]
             await asyncio.sleep(0.02)
         await deploy
-        assert not [code for it in nodes for code in await problems(it) if code != "calls_waiting"]
-    await until(lambda: all(revision(each) == 1 for each in nodes))
-    results.append((await nodes[0].group.execute(NEW.add())).result)
+        assert not [
+            code for it in members for code in await problems(it) if code != "calls_waiting"
+        ]
+    await until(lambda: all(revision(each) == 1 for each in members))
+    results.append((await members[0].group.execute(NEW.add())).result)
     assert sorted(results) == list(range(11, 11 + len(results)))
-    assert await read(nodes[1], f"self.daily[{results[-1]}]") == "1"
-    assert not await problems((await nodes.by_role())[0])
+    assert await read(members[1], f"self.daily[{results[-1]}]") == "1"
+    assert not await problems((await members.leader_first())[0])
 
 
 async def test_deferred_commands_run_once_and_in_order_when_the_last_member_returns(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    leader, follower, last = await only_new_code_runs(nodes)
+    leader, follower, last = await only_new_code_runs(members)
     keyed = follower.group.execute(NEW.add(), idempotency_key="k")
     calls = [keyed, follower.group.execute(NEW.run("self.limit *= 2"))]
     calls.append(follower.group.execute(NEW.add()))
@@ -106,7 +109,7 @@ async def test_deferred_commands_run_once_and_in_order_when_the_last_member_retu
     await run(leader, "self.limit = 20")  # Another sender does not wait.
     assert not any(each.done() for each in calls)
     assert await problems(leader) == {"calls_waiting": "warning"}
-    last.start(NEW())
+    last.join(machine=NEW)
     assert [each.result for each in await asyncio.gather(*calls)] == [21, None, 43]
     assert (await follower.group.execute(NEW.add(), idempotency_key="k")).result == 21
     assert not await problems(leader)
@@ -114,9 +117,9 @@ async def test_deferred_commands_run_once_and_in_order_when_the_last_member_retu
 
 @pytest.mark.slow
 async def test_wait_that_outlasts_the_calls_is_critical_and_an_early_call_is_not(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    leader, follower, last = await only_new_code_runs(nodes)
+    leader, follower, last = await only_new_code_runs(members)
     with pytest.raises(VersionNotInForce, match="refund"):
         await follower.group.execute(NEW.refund())
     assert not await problems(leader)
@@ -124,40 +127,43 @@ async def test_wait_that_outlasts_the_calls_is_critical_and_an_early_call_is_not
         await follower.group.execute(NEW.add(), timeout=0.2)
     await asyncio.sleep(5 * replica_of(leader.group).settings.forward_timeout)
     assert await problems(leader) == await problems(follower) == {"calls_refused": "critical"}
-    await last.start(OLD()).when().online()
+    await last.start(machine=OLD)
     await until(lambda: last.group.is_leader)
     assert (await follower.group.execute(NEW.add())).result == 11
     assert not await problems(leader)
 
 
-async def test_command_fails_at_once_and_is_critical_without_auto_upgrade(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    group = await node.restart(NEW())
+async def test_command_fails_at_once_and_is_critical_without_auto_upgrade(members: Members) -> None:
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    group = await member.restart(machine=NEW)
     with pytest.raises(VersionNotInForce):
         await group.execute(NEW.refund())
-    assert not await problems(node)
+    assert not await problems(member)
     with pytest.raises(VersionNotInForce):
         await group.execute(NEW.add())
-    assert await problems(node) == {"calls_refused": "critical"}
+    assert await problems(member) == {"calls_refused": "critical"}
     assert (await group.inspect()).activity.counters.commands_failed == 1
     await group.upgrade()
-    assert not await problems(node)
+    assert not await problems(member)
 
 
-async def new_code_leads(nodes: Nodes, old: Any = OLD, new: Any = NEW) -> tuple[Node, Node]:
+async def new_code_leads(members: Members, old: Any = OLD, new: Any = NEW) -> tuple[Member, Member]:
     """Return the leader, and the only member with the old code, which is reluctant."""
-    first, second, last = await nodes.form(old(), old(), old())
-    await last.restart(old(), leadership=Reluctant())
-    for node in first, second:
-        await node.restart(new())
+    await members.form(3, machine=old)
+    first, second, last = members
+    await last.restart(machine=old, consensus=CONSENSUS | {"leadership": Reluctant()})
+    for member in first, second:
+        await member.restart(machine=new)
     await asyncio.sleep(5)
     if not first.group.is_leader:
-        await elect(first, nodes)
+        await elect(first, members)
     return first, last
 
 
-async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(nodes: Nodes) -> None:
-    new, old = await new_code_leads(nodes)
+async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(
+    members: Members,
+) -> None:
+    new, old = await new_code_leads(members)
     before = term(new)
     await run(old, "self.limit = 20")
     await asyncio.sleep(5)
@@ -175,35 +181,35 @@ async def test_leader_with_an_addition_stays_until_a_call_needs_the_old_code(nod
 
 
 async def test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_its_own(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    old, new = await only_the_leader_has_old_code(nodes)
+    old, new = await only_the_leader_has_old_code(members)
     fitness = machine_host_of(old.group).fitness
     assert fitness.is_replaceable()
-    await elect(new, nodes)
+    await elect(new, members)
     await new.group.execute(NEW.add())
     assert old.group.is_leader
     assert not fitness.is_replaceable()
 
 
-async def test_feed_that_needs_the_old_code_is_applied(nodes: Nodes) -> None:
-    new, _ = await new_code_leads(nodes)
+async def test_feed_that_needs_the_old_code_is_applied(members: Members) -> None:
+    new, _ = await new_code_leads(members)
     await new.group.feed(NEW.add())
     assert await read(new, "self.limit") == "11"
 
 
-async def test_timer_that_needs_the_old_code_moves_the_leadership(nodes: Nodes) -> None:
-    new, _ = await new_code_leads(nodes)
+async def test_timer_that_needs_the_old_code_moves_the_leadership(members: Members) -> None:
+    new, _ = await new_code_leads(members)
     await run(new, "self.schedule(Shop.add(), after=0.1, key='a')")
     await asyncio.sleep(10)
     assert await read(new, "self.limit") == "11"
 
 
-async def test_old_caller_of_a_narrowed_argument_moves_the_leadership(nodes: Nodes) -> None:
+async def test_old_caller_of_a_narrowed_argument_moves_the_leadership(members: Members) -> None:
     wide, narrow = (
         release(ADD, ("add(self)", f"add(self, n: {it})")) for it in ("int | None", "int")
     )
-    new, old = await new_code_leads(nodes, wide, narrow)
+    new, old = await new_code_leads(members, wide, narrow)
     await old.group.execute(wide.add(1))
     assert new.group.is_leader
     outcome: object = (
@@ -212,41 +218,40 @@ async def test_old_caller_of_a_narrowed_argument_moves_the_leadership(nodes: Nod
     assert getattr(outcome, "result", outcome) == 12
 
 
-async def heir_of_stopped_leader(nodes: Nodes, code: Any) -> tuple[Node, Node]:
+async def heir_of_stopped_leader(members: Members, code: Any) -> tuple[Member, Member]:
     """Give the core's first choice other code and stop the leader. Return it, and the new leader."""
-    await nodes.form(WIDE(), WIDE(), WIDE())
-    leader, *followers = await nodes.by_role()
+    leader, *followers = await members.form(3, machine=WIDE)
     await run(leader, STORE_NONE)
     view = view_of(leader.group)
     assert view is not None
     order = [each.peer for each in view.configuration.voters]
-    first = min(followers, key=lambda node: order.index(node.peer))
-    await first.restart(code())
+    first = min(followers, key=lambda member: order.index(member.peer))
+    await first.restart(machine=code)
     await asyncio.sleep(1)
     before = term(leader)
-    await leader.group.close()
+    await leader.stop()
     await asyncio.sleep(2)
     assert term(first) == before + 1
     return first, next(each for each in followers if each.group.is_leader)
 
 
-async def test_leader_that_stops_does_not_prefer_the_recorded_schema(nodes: Nodes) -> None:
+async def test_leader_that_stops_does_not_prefer_the_recorded_schema(members: Members) -> None:
     adding = release(ADD, *DAILY, field("city: str | None = ''"))
-    first, heir = await heir_of_stopped_leader(nodes, adding)
+    first, heir = await heir_of_stopped_leader(members, adding)
     assert heir is first
 
 
 @pytest.mark.slow
-async def test_leader_that_stops_avoids_code_that_cannot_read(nodes: Nodes) -> None:
-    first, heir = await heir_of_stopped_leader(nodes, NARROW)
+async def test_leader_that_stops_avoids_code_that_cannot_read(members: Members) -> None:
+    first, heir = await heir_of_stopped_leader(members, NARROW)
     assert heir is not first
 
 
 @pytest.mark.slow
 async def test_member_that_has_not_announced_its_fit_is_not_given_the_lead(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader, follower, last = await only_new_code_runs(nodes, auto_upgrade=False)
+    leader, follower, last = await only_new_code_runs(members, auto_upgrade=False)
     with pytest.raises(VersionNotInForce):
         await leader.group.execute(NEW.add())
     before, poll = term(leader), Fitness.poll
@@ -257,27 +262,26 @@ async def test_member_that_has_not_announced_its_fit_is_not_given_the_lead(
             poll(fitness)
 
     monkeypatch.setattr(Fitness, "poll", poll_only_the_running)
-    await last.start(NEW()).when().online()
+    await last.start(machine=NEW)
     await asyncio.sleep(2)
     assert term(leader) == before
 
 
-async def only_the_leader_has_old_code(nodes: Nodes) -> tuple[Node, Node]:
+async def only_the_leader_has_old_code(members: Members) -> tuple[Member, Member]:
     """Return the leader and a follower."""
-    await nodes.form(OLD(), OLD(), OLD())
-    old, *others = await nodes.by_role()
-    for node in others:
-        await node.restart(NEW())
+    old, *others = await members.form(3, machine=OLD)
+    for member in others:
+        await member.restart(machine=NEW)
     await asyncio.sleep(1)
     assert old.group.is_leader
     return old, others[0]
 
 
 @pytest.mark.slow
-async def test_leader_that_stops_hands_over_once_even_to_worse_code(nodes: Nodes) -> None:
-    old, new = await only_the_leader_has_old_code(nodes)
+async def test_leader_that_stops_hands_over_once_even_to_worse_code(members: Members) -> None:
+    old, new = await only_the_leader_has_old_code(members)
     before = term(old)
-    await old.group.close()
+    await old.stop()
     await asyncio.sleep(0.2)  # less than an election timeout
     assert term(new) == before + 1
     await asyncio.sleep(10)
@@ -286,9 +290,9 @@ async def test_leader_that_stops_hands_over_once_even_to_worse_code(nodes: Nodes
 
 @pytest.mark.slow
 async def test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_turn(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old, new = await only_the_leader_has_old_code(nodes)
+    old, new = await only_the_leader_has_old_code(members)
     purger, before = purger_of(replica_of(old.group)), term(old)
     rewrite_store, terms = purger._rewrite_store, list[int]()
 
@@ -309,12 +313,12 @@ async def test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_tur
 
 @pytest.mark.slow
 async def test_purge_scenario_detects_its_planted_bug(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(leadership._can_lead, " or status.is_busy", "").plant(monkeypatch)
     with pytest.raises(AssertionError):
         await test_purge_hands_over_to_worse_code_and_the_lead_returns_after_its_turn(
-            nodes, monkeypatch
+            members, monkeypatch
         )
 
 
@@ -325,9 +329,9 @@ async def test_purge_scenario_detects_its_planted_bug(
     ids=str,
 )
 async def test_better_code_gets_the_leadership_only_when_it_can_serve(
-    nodes: Nodes, change: dict[str, Any]
+    members: Members, change: dict[str, Any]
 ) -> None:
-    first, old = await new_code_leads(nodes)
+    first, old = await new_code_leads(members)
     statuses = mesh_of(old.group).statuses
     describe = statuses.describe
     assert describe is not None
@@ -343,19 +347,20 @@ async def test_better_code_gets_the_leadership_only_when_it_can_serve(
 
 @pytest.mark.slow
 async def test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the_lead(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    wide, adding, narrow = await nodes.form(WIDE(), WIDE(), WIDE())
-    await narrow.restart(NARROW())
-    await adding.restart(release(ADD, *DAILY, field("city: str | None = ''"))())
-    await lead(wide, nodes)
+    await members.form(3, machine=WIDE)
+    wide, adding, narrow = members
+    await narrow.restart(machine=NARROW)
+    await adding.restart(machine=release(ADD, *DAILY, field("city: str | None = ''")))
+    await lead(wide, members)
     assert not await problems(narrow)
     await run(wide, STORE_NONE)
     await asyncio.sleep(2)
     assert await problems(narrow) == {"code_cannot_read": "critical"}
 
     assert leadership._ranks(replica_of(wide.group))[narrow.peer][0]  # Spreading avoids it.
-    await wide.group.close()
+    await wide.stop()
     await until(lambda: adding.group.is_leader)
     await adding.group.transfer_leadership(narrow.peer)
     await run(adding, "self.orders['a'].cents += 1")
@@ -374,67 +379,72 @@ async def test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the
 
 
 @pytest.mark.slow
-async def test_member_that_cannot_read_leads_if_it_alone_has_the_log(nodes: Nodes) -> None:
-    wide, behind, narrow = await nodes.form(WIDE(), WIDE(), WIDE())
-    await narrow.restart(NARROW())
-    await lead(wide, nodes)
-    await behind.group.close()
+async def test_member_that_cannot_read_leads_if_it_alone_has_the_log(members: Members) -> None:
+    await members.form(3, machine=WIDE)
+    wide, behind, narrow = members
+    await narrow.restart(machine=NARROW)
+    await lead(wide, members)
+    await behind.stop()
     await run(wide, STORE_NONE)
     replica_of(wide.group).request_stop()
-    await wide.group.close()
-    await behind.start(WIDE()).when().online()
+    await wide.stop()
+    await behind.start(machine=WIDE)
     await until(lambda: behind.group.is_leader)
     assert await read(behind, "self.orders['a'].city") == "None"
 
 
-async def test_sole_member_that_cannot_read_fails_only_the_calls_that_read(nodes: Nodes) -> None:
-    (node,) = await nodes.form(WIDE())
-    await run(node, STORE_NONE)
-    await node.restart(NARROW(), auto_upgrade=False)
+async def test_sole_member_that_cannot_read_fails_only_the_calls_that_read(
+    members: Members,
+) -> None:
+    member = await members.start(machine=WIDE)
+    await run(member, STORE_NONE)
+    await member.restart(machine=NARROW, consensus=MANUAL_UPGRADE)
     with pytest.raises(CommandFailed, match=r"None in Order\.city"):
-        await run(node, "self.orders['a']")
-    assert await problems(node) == {"code_cannot_read": "critical", "calls_refused": "critical"}
-    await run(node, "self.orders['a'] = Order(1)")
+        await run(member, "self.orders['a']")
+    assert await problems(member) == {"code_cannot_read": "critical", "calls_refused": "critical"}
+    await run(member, "self.orders['a'] = Order(1)")
     await asyncio.sleep(2)
-    assert not await problems(node)
+    assert not await problems(member)
 
 
-async def test_rows_that_a_migration_will_convert_do_not_hold_up_its_rollout(nodes: Nodes) -> None:
-    (node,) = await nodes.form(WIDE(), auto_upgrade=False)
-    await run(node, STORE_NONE)
+async def test_rows_that_a_migration_will_convert_do_not_hold_up_its_rollout(
+    members: Members,
+) -> None:
+    member = await members.start(machine=WIDE, consensus=MANUAL_UPGRADE)
+    await run(member, STORE_NONE)
     converts = migration("self.orders['a'] = Order(1)")
-    await node.restart(release(ADD, field("city: str = ''"), version(2), converts)())
-    await until(lambda: machine_host_of(node.group).fitness.own is Fit.UNREADABLE)
-    assert not await problems(node)
+    await member.restart(machine=release(ADD, field("city: str = ''"), version(2), converts))
+    await until(lambda: machine_host_of(member.group).fitness.own is Fit.UNREADABLE)
+    assert not await problems(member)
 
 
-async def test_member_checks_its_rows_for_code_that_it_does_not_have(nodes: Nodes) -> None:
-    (node,) = await nodes.form(WIDE())
+async def test_member_checks_its_rows_for_code_that_it_does_not_have(members: Members) -> None:
+    member = await members.start(machine=WIDE)
     declaration = kind_of(NARROW()).code.declaration
     assert declaration is not None
-    running, encoded = replica_of(node.group), machine_spec_codec.encode(declaration)
-    await run(node, "self.orders['b'] = Order(1, 'Oslo')")
+    running, encoded = replica_of(member.group), machine_spec_codec.encode(declaration)
+    await run(member, "self.orders['b'] = Order(1, 'Oslo')")
     assert not await find_misfit(running, encoded)
-    await run(node, STORE_NONE)
+    await run(member, STORE_NONE)
     assert "Shop.orders['a'] holds None in Order.city" in await find_misfit(running, encoded)
 
 
-async def test_member_checks_its_timers_for_code_that_it_does_not_have(nodes: Nodes) -> None:
+async def test_member_checks_its_timers_for_code_that_it_does_not_have(members: Members) -> None:
     wide, narrow = (
         release(ADD, ("add(self)", f"add(self, n: {it})")) for it in ("int | None", "int")
     )
-    (node,) = await nodes.form(wide())
+    member = await members.start(machine=wide)
     declaration = kind_of(narrow()).code.declaration
     assert declaration is not None
-    running, encoded = replica_of(node.group), machine_spec_codec.encode(declaration)
-    await run(node, "self.schedule(Shop.add(1), after=600, key='a')")
+    running, encoded = replica_of(member.group), machine_spec_codec.encode(declaration)
+    await run(member, "self.schedule(Shop.add(1), after=600, key='a')")
     assert not await find_misfit(running, encoded)
-    await run(node, "self.schedule(Shop.add(None), after=600, key='b')")
+    await run(member, "self.schedule(Shop.add(None), after=600, key='b')")
     assert "the timer 'b' holds" in await find_misfit(running, encoded)
 
 
 async def test_query_that_reads_a_new_index_is_critical_only_if_it_worked_before(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
     index = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
     added = (
@@ -442,16 +452,16 @@ async def test_query_that_reads_a_new_index_is_critical_only_if_it_worked_before
         "    @query\n    def count(self) -> int: return len(self.by)\n    @query\n",
     )
     indexed = release(ADD, index, added)
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    await node.restart(indexed())
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    await member.restart(machine=indexed)
     with pytest.raises(VersionNotInForce):
-        await node.group.query(indexed.count())
-    assert not await problems(node)
+        await member.group.query(indexed.count())
+    assert not await problems(member)
     with pytest.raises(VersionNotInForce):
-        await read(node, "len(self.by)")
-    assert await problems(node) == {"calls_refused": "critical"}
-    await node.group.upgrade()
-    assert not await problems(node)
+        await read(member, "len(self.by)")
+    assert await problems(member) == {"calls_refused": "critical"}
+    await member.group.upgrade()
+    assert not await problems(member)
 
 
 def test_command_cannot_store_what_only_the_recorded_schema_allows() -> None:
@@ -471,7 +481,7 @@ WAITS = test_deferred_commands_run_once_and_in_order_when_the_last_member_return
 SLOW_LEADER = test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_its_own
 HANDS_OVER = test_leader_with_an_addition_stays_until_a_call_needs_the_old_code
 UNREADABLE = test_member_that_cannot_read_a_later_row_says_so_and_does_not_keep_the_lead
-BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
+BUGS: dict[str, tuple[Callable[[Members], Any], Change]] = {
     "no wait": (WAITS, returns(Deferrals._ends_by_itself, False)),
     "no repeat": (WAITS, edits(OwnSession._on_outcomes, "Skipped | Deferred", "Skipped")),
     "silent refusal": (
@@ -527,9 +537,9 @@ BUGS: dict[str, tuple[Callable[[Nodes], Any], Change]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
 async def test_scenario_detects_its_planted_bug(
-    name: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scenario, bug = BUGS[name]
     bug.plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await scenario(nodes)
+        await scenario(members)

@@ -17,8 +17,9 @@ from mosaik.schema.spec import call_defaults_of
 from tests.groups.upgrades.additions import NOTED, OLD, STORE_NOTE
 from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, release
-from tests.groups.upgrades.support import V1, Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS, V1, start_error
 from tests.replica.snapshots.harness import force_new_cluster, running
+from tests.support.members import Member, Members
 from tests.support.probes import (
     applier_of,
     driver_of,
@@ -62,8 +63,9 @@ async def state_of(node: Path, code: Any) -> str:
 
 async def rebind(node: Path, code: Any, previous: Any = EDITED) -> None:
     async with running(node.with_name("other"), code()) as group:
-        assert replica_of(group).opened is not None
-        identity = replica_of(group).opened.identity
+        opened = replica_of(group).opened
+        assert opened is not None
+        identity = opened.identity
     async with running(node, previous()) as group:
         identity = replace(identity, peer=peer_of(group))
     rebind_store("sqlite", node, identity, code())
@@ -155,27 +157,27 @@ def returns_true(_: object) -> bool:
     return True
 
 
-async def quiescent(*members: Node) -> None:
+async def quiescent(*members: Member) -> None:
     await until(lambda: all(driver_of(it.group)._quiescence.is_quiescent for it in members))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", [{"leadership": Observer()}, {}], ids=["observer", "learner"])
 async def test_member_without_a_vote_blocks_the_spec_and_is_named(
-    nodes: Nodes, role: dict[str, Any]
+    members: Members, role: dict[str, Any]
 ) -> None:
-    (voter,) = await nodes.form(OLD(), **({} if role else {"max_voters": 1}))
-    other = await nodes.add()
-    await other.start(OLD(), **role).when().online()
+    shared = CONSENSUS if role else CONSENSUS | {"max_voters": 1}
+    voter = await members.start(machine=OLD, consensus=shared)
+    other = await members.start(machine=OLD, consensus=shared | role)
     await until(lambda: (view := view_of(voter.group)) and len(view.configuration.members) == 2)
-    await voter.restart(NOTED())
-    await lead(voter, nodes)
+    await voter.restart(machine=NOTED)
+    await lead(voter, members)
     with pytest.raises(VersionNotInForce, match=rf"{other.peer.short} lacks field Order\.note"):
         await voter.group.upgrade()
     waiting = voter.group.execute(NOTED.run(STORE_NOTE))
     await until(lambda: machine_host_of(voter.group).deferrals.reason)
     assert not waiting.done()
-    await other.restart(NOTED(), **role)
+    await other.restart(machine=NOTED)
     await waiting
     await until(lambda: revision(other) == 1)
 
@@ -183,37 +185,40 @@ async def test_member_without_a_vote_blocks_the_spec_and_is_named(
 @pytest.mark.slow
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_quiescent_group_records_an_addition_once_no_member_lacks_it(
-    nodes: Nodes, is_removed: bool, monkeypatch: pytest.MonkeyPatch
+    members: Members, is_removed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Quiescence, "_is_worthwhile", returns_true)  # As with several groups.
-    first, second, last = await nodes.form(NOTED(), NOTED(), OLD())
-    await lead(first, nodes)
-    await quiescent(*nodes)
+    first, second, last = [await members.add(machine=code) for code in (NOTED, NOTED, OLD)]
+    await members.form(3)
+    await lead(first, members)
+    await quiescent(*members)
     assert revision(first) == 0
     if is_removed:
-        await last.group.close()
+        await last.stop()
         await first.group.remove(last.peer)
     else:
-        await last.restart(NOTED())
+        await last.restart(machine=NOTED)
     await until(lambda: revision(first) == revision(second) == 1)
 
 
-async def test_node_that_lacks_an_addition_is_refused_before_it_is_a_member(nodes: Nodes) -> None:
-    (member,) = await nodes.form(OLD())
-    await member.restart(NOTED())
+async def test_node_that_lacks_an_addition_is_refused_before_it_is_a_member(
+    members: Members,
+) -> None:
+    member = await members.start(machine=OLD)
+    await member.restart(machine=NOTED)
     last = member.group.log_position
-    error = await (await nodes.add()).failure(OLD())
+    error = await start_error(await members.add(), machine=OLD)
     assert isinstance(error, GroupMismatch)
     assert "Order.note" in str(error)
     assert member.group.log_position == last
 
 
-async def test_safe_mode_records_no_addition(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD())
-    await run(node, "self.orders['a'] = Order(1)")
-    await node.restart(NOTED(), safe_mode=True)
-    assert await read(node, "self.orders['a'].note") == "''"
+async def test_safe_mode_records_no_addition(members: Members) -> None:
+    member = await members.start(machine=OLD)
+    await run(member, "self.orders['a'] = Order(1)")
+    await member.restart(machine=NOTED, consensus=CONSENSUS | {"safe_mode": True})
+    assert await read(member, "self.orders['a'].note") == "''"
     with pytest.raises(VersionNotInForce, match="safe mode"):
-        await node.group.upgrade()
-    assert revision(node) == 0
-    await node.restart(OLD())
+        await member.group.upgrade()
+    assert revision(member) == 0
+    await member.restart(machine=OLD, consensus=CONSENSUS)

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from mosaik import Client
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.client.schemas import Differences
@@ -80,11 +79,11 @@ async def deploy(shop: Any, *members: Member) -> None:
     await asyncio.sleep(0.5)  # virtual time, in which the last connects and catches up
 
 
-def client_of(members: Members, member: Member, shop: Any, key: Any = KEY) -> Client[Any, Any, Any]:
-    world, bootstrap = members.world, member.node.transport.addresses
-    return Client(
-        world.network, machine=shop(), transport=world.hub.bind, bootstrap=bootstrap, key=key
-    )
+@pytest.fixture
+def members(members: Members) -> Members:
+    """Members with a data directory and the default snapshot policy."""
+    members.defaults = {}
+    return members
 
 
 async def outcome(call: Awaitable[Any]) -> Any:
@@ -191,7 +190,7 @@ async def test_comparison_warns_of_correcting_a_default_that_is_not_in_force(
 
 async def test_default_of_a_client_is_recorded_although_no_member_has_it(members: Members) -> None:
     _, follower, _ = await members.form(3, machine=OLD)
-    async with client_of(members, follower, EUR) as client:
+    async with follower.client(EUR()) as client:
         calls = client.execute(order(EUR, "EUR")), client.execute(EUR.add(1))
         assert await asyncio.gather(*map(outcome, calls)) == [None, 11]
     assert await currency_after_correction(members) == "'EUR'"
@@ -202,9 +201,9 @@ async def test_default_is_kept_if_the_leader_has_it_and_the_member_between_does_
 ) -> None:
     first, canary, old = await members.form(3, machine=OLD)
     await deploy(EUR, canary)
-    await first.group.transfer_leadership(canary.node.peer)
+    await first.group.transfer_leadership(canary.peer)
     await asyncio.sleep(0.5)
-    async with client_of(members, old, EUR) as client:
+    async with old.client(EUR()) as client:
         assert await outcome(client.execute(order(EUR, "EUR"))) is None
     await deploy(EUR, first, old)
     await asyncio.sleep(1)
@@ -214,7 +213,7 @@ async def test_default_is_kept_if_the_leader_has_it_and_the_member_between_does_
 async def test_key_keeps_its_fingerprint_if_the_canary_leads(members: Members) -> None:
     first, canary, _ = await members.form(3, machine=OLD)
     await deploy(EUR, canary)
-    await first.group.transfer_leadership(canary.node.peer)
+    await first.group.transfer_leadership(canary.peer)
     await canary.group.execute(order(EUR, "EUR"), idempotency_key="k")
     assert await currency_after_correction(members) == "'EUR'"
     assert await outcome(first.group.execute(order(USD, "EUR"), idempotency_key="k")) is None
@@ -222,7 +221,7 @@ async def test_key_keeps_its_fingerprint_if_the_canary_leads(members: Members) -
 
 async def test_client_with_a_credential_cannot_choose_a_default(members: Members) -> None:
     leader, _, _ = await members.form(3, machine=OLD)
-    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+    async with leader.client(EUR(), key=KEY.issue("web", role="write")) as client:
         assert await outcome(client.execute(order(EUR, "EUR"))) is None
     assert await currency_after_correction(members) == "'USD'"
 
@@ -232,7 +231,7 @@ async def test_client_with_a_credential_moves_to_a_member_that_has_the_default(
 ) -> None:
     leader, canary, _ = await members.form(3, machine=OLD)
     await deploy(EUR, canary)
-    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+    async with leader.client(EUR(), key=KEY.issue("web", role="write")) as client:
         assert await outcome(client.execute(order(EUR, "EUR"))) is None
     assert await currency_after_correction(members) == "'EUR'"
 
@@ -240,7 +239,7 @@ async def test_client_with_a_credential_moves_to_a_member_that_has_the_default(
 async def test_client_with_a_credential_notices_a_quick_deploy(members: Members) -> None:
     leader, canary, _ = await members.form(3, machine=OLD)
     await asyncio.sleep(1.1)  # The deploy then falls between two periodic checks of the status.
-    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+    async with leader.client(EUR(), key=KEY.issue("web", role="write")) as client:
         await client.execute(order(EUR, "EUR"))
         await deploy(EUR, canary)
         await client.execute(order(EUR, "EUR"))
@@ -252,9 +251,9 @@ async def test_client_with_a_credential_does_not_wait_for_a_member_that_is_cut_o
 ) -> None:
     leader, canary, other = await members.form(3, machine=OLD)
     await deploy(EUR, canary)
-    async with client_of(members, leader, EUR, KEY.issue("web", role="write")) as client:
+    async with leader.client(EUR(), key=KEY.issue("web", role="write")) as client:
         await client.execute(order(EUR, "EUR"))
-        members.world.hub.partition([canary.node.peer], [leader.node.peer, other.node.peer])
+        members.world.hub.partition([canary.peer], [leader.peer, other.peer])
         await asyncio.sleep(5)
         assert await outcome(client.execute(order(EUR, "EUR"), timeout=10)) is None
 
@@ -274,7 +273,7 @@ async def test_invalid_default_from_a_client_is_not_recorded(members: Members, n
     applier = applier_of(leader.group)
     spec = applier.machine_spec
     relied = relied_codec.encode(ReliedDefaults(structure_of(spec), INVALID[name]))
-    async with client_of(members, leader, OLD) as client:
+    async with leader.client(OLD()) as client:
         await client.connect()
         connection = client._dispatcher().connection
         assert connection is not None
@@ -296,7 +295,7 @@ async def test_leader_of_the_previous_release_is_not_asked(
 async def test_new_query_is_served_and_current_while_a_member_has_it(members: Members) -> None:
     leader, canary, other = await members.form(3, machine=OLD)
     await deploy(COUNTING, canary)
-    async with client_of(members, leader, COUNTING) as client:
+    async with leader.client(COUNTING()) as client:
         moves = set[object]()
         for expected in range(11, 26):
             await other.group.execute(OLD.add(1))
@@ -318,7 +317,7 @@ async def test_query_that_needs_the_previous_code_is_served_between_new_queries(
     both = size.replace("orders", "by") + "    def count(self) -> int: return 1\n    @query\n"
     leader, canary, _ = await members.form(3, machine=release(("    @query\n", size)))
     await deploy(shop := release(index, ("    @query\n", both)), canary)
-    async with client_of(members, leader, shop) as client:
+    async with leader.client(shop()) as client:
 
         async def keep_counting() -> None:
             while await client.query(shop.count()):
@@ -336,8 +335,8 @@ async def test_old_client_moves_for_a_narrowed_argument_and_keeps_its_order(
 ) -> None:
     first, canary, _ = await members.form(3, machine=OLD)
     await deploy(release(*BASE, ("n: int | None", "n: int")), canary)
-    await first.group.transfer_leadership(canary.node.peer)
-    async with client_of(members, canary, OLD) as client:
+    await first.group.transfer_leadership(canary.peer)
+    async with canary.client(OLD()) as client:
         calls = [client.execute(OLD.add(n)) for n in (1, None, 1)]
         calls.append(client.execute(OLD.add(1), idempotency_key="k"))
         assert await asyncio.gather(*map(outcome, calls)) == [11, 12, 13, 14]

@@ -7,44 +7,45 @@ import pytest
 from mosaik.errors import VersionNotInForce
 from mosaik.services.status import GroupReport
 from tests.groups.upgrades.releases import Edit, attribute, field, release
-from tests.groups.upgrades.support import Node, Nodes
+from tests.support.members import Member, Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
 
-async def report_once_connected(node: Node, count: int) -> GroupReport:
-    running = replica_of(node.group)
-    await node.group.when().online()
-    await until(lambda: running.view is not None and _count_known(node) == count)
-    return await node.group.inspect()
+async def report_once_connected(member: Member, count: int) -> GroupReport:
+    running = replica_of(member.group)
+    await member.group.when().online()
+    await until(lambda: running.view is not None and _count_known(member) == count)
+    return await member.group.inspect()
 
 
-def _count_known(node: Node) -> int:
-    running = replica_of(node.group)
+def _count_known(member: Member) -> int:
+    running = replica_of(member.group)
     assert running.view is not None
     return sum(each is not None for each in running.host.activation.members(running.view).values())
 
 
-async def lead(node: Node, nodes: Nodes) -> None:
-    if (leader := (await nodes.by_role())[0]) is not node:
-        await leader.group.transfer_leadership(node.peer)
+async def lead(member: Member, members: Members) -> None:
+    if (leader := (await members.leader_first())[0]) is not member:
+        await leader.group.transfer_leadership(member.peer)
     await asyncio.sleep(0.5)
 
 
-async def test_report_names_the_members_for_which_an_addition_waits(nodes: Nodes) -> None:
+async def test_report_names_the_members_for_which_an_addition_waits(members: Members) -> None:
     old, new = release(), release(field("note: str = ''"))
-    first, second, third = await nodes.form(old(), old(), old())
-    await first.restart(new())
+    await members.form(3, machine=old)
+    first, second, third = members
+    await first.restart(machine=new)
     report = await report_once_connected(first, 3)
     assert report.pending_changes == ("field Order.note (ends the way back)",)
     waited_for = sorted(each.peer.short for each in (second, third))
-    await lead(second, nodes)
+    await lead(second, members)
     leads = f"the leader {second.peer.short} runs the commands, with the code in force"
     lacking = f"{' and '.join(waited_for)} lack field Order.note"
     assert (await first.group.inspect()).pending_reason == f"{lacking}; {leads}"
     assert "schemas_differ" not in [each.code for each in report.problems]
 
-    await lead(first, nodes)
+    await lead(first, members)
     report = await report_once_connected(second, 3)
     assert report.pending_changes == ()
     assert report.pending_reason == (
@@ -55,7 +56,7 @@ async def test_report_names_the_members_for_which_an_addition_waits(nodes: Nodes
     with pytest.raises(VersionNotInForce, match="Start every member with the new code"):
         await second.group.upgrade()
 
-    await third.group.close()
+    await third.stop()
     report = await report_once_connected(first, 2)
     assert f"{third.peer.short} is not connected" in report.pending_reason
 
@@ -73,24 +74,26 @@ UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', un
     ids=["type", "index"],
 )
 async def test_every_member_names_the_row_that_does_not_fit(
-    nodes: Nodes, edit: Edit, misfit: str
+    members: Members, edit: Edit, misfit: str
 ) -> None:
-    async def wait_until_named(node: Node) -> None:
+    async def wait_until_named(member: Member) -> None:
         async with asyncio.timeout(30):
-            while misfit not in (await node.group.inspect()).pending_reason:
+            while misfit not in (await member.group.inspect()).pending_reason:
                 await asyncio.sleep(0.05)
 
     note = field("note: str | None")
     old, new = release(note), release(note, edit)
-    await nodes.form(old(), old(), old())
-    await nodes[0].group.execute(old.run("self.orders = {'a': Order(1, ''), 'b': Order(1, None)}"))
-    for node in nodes:
-        await node.restart(new())
-    for node in nodes:
-        await wait_until_named(node)
-    leader, follower, _ = await nodes.by_role()
+    await members.form(3, machine=old)
+    await members[0].group.execute(
+        old.run("self.orders = {'a': Order(1, ''), 'b': Order(1, None)}")
+    )
+    for member in members:
+        await member.restart(machine=new)
+    for member in members:
+        await wait_until_named(member)
+    leader, follower, _ = await members.leader_first()
     assert any(misfit in each.message for each in (await leader.group.inspect()).problems)
-    await follower.restart(new())
+    await follower.restart(machine=new)
     await wait_until_named(follower)
 
     await follower.group.execute(new.run("self.orders['b'] = Order(2, '')"))

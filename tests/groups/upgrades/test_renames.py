@@ -1,4 +1,7 @@
-"""Members and clients from before and after a rename work together, also after a rollback."""
+"""Members and clients from before and after a rename work together, also after a rollback.
+
+Rollouts run in the simulator, which repeats the timing of calls and restarts exactly.
+"""
 
 from typing import Any
 

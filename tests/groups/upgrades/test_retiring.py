@@ -27,8 +27,8 @@ from mosaik.errors import (
 )
 from mosaik.schema.spec import contents_of, with_contents
 from mosaik.testing import MachineHarness
-from tests.client.member import member
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import MANUAL_UPGRADE, start_error
+from tests.support.members import SERVING, Members, Settings
 
 EVERYTHING = ("command", "field", "attribute")
 
@@ -95,39 +95,40 @@ OLD, MARKED, CLEAN = shop(1), shop(2), shop(2, *EVERYTHING)
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_retired_code_is_deleted_in_rolling_upgrades(
-    nodes: Nodes, has_snapshot: bool
+    members: Members, has_snapshot: bool
 ) -> None:
-    await nodes.form(OLD(), OLD(), OLD(), auto_upgrade=False)
-    for node in nodes:
-        group = await node.restart(MARKED())
+    await members.form(3, machine=OLD, consensus=MANUAL_UPGRADE)
+    for member in members:
+        group = await member.restart(machine=MARKED)
         await group.execute(MARKED.place("1"))
         assert (await group.execute(MARKED.send_fax(), idempotency_key="a")).result == "sent"
         if has_snapshot:
             await group.snapshot()
-    group = nodes[0].group
+    group = members[0].group
     assert await group.upgrade() == 2
     assert (await group.execute(MARKED.send_fax(), idempotency_key="a")).result == "sent"
     with pytest.raises(VersionNotInForce, match="send_fax was retired in version 2"):
         await group.execute(MARKED.send_fax())
     with pytest.raises(CommandFailed, match=r"Shop\.count cannot be stored"):
         await group.execute(MARKED.place("1", as_version=1))
-    for number, node in enumerate(nodes, 4):
-        group = await node.restart(CLEAN())
+    for number, member in enumerate(members, 4):
+        group = await member.restart(machine=CLEAN)
         assert (await group.execute(CLEAN.place("2"))).result == number
-    await (await nodes.add()).start(CLEAN()).when().online()
-    for node in nodes:
-        assert await node.group.query(CLEAN.phones()) == ["ann", *"111222"]
+    await members.start(machine=CLEAN)
+    for member in members:
+        assert await member.group.query(CLEAN.phones()) == ["ann", *"111222"]
 
 
 @pytest.mark.slow
-async def test_members_with_and_without_retired_code_restart_together(nodes: Nodes) -> None:
-    one, other = await nodes.form(OLD(), OLD())
-    for node in nodes:
-        await node.restart(MARKED())
+async def test_members_with_and_without_retired_code_restart_together(members: Members) -> None:
+    await members.form(2, machine=OLD)
+    one, other = members
+    for member in members:
+        await member.restart(machine=MARKED)
     await one.group.upgrade()
-    await asyncio.gather(*(node.group.close() for node in nodes))
-    await asyncio.gather(one.start(MARKED()).when().online(), other.start(CLEAN()).when().online())
-    if (await nodes.by_role())[0] is one:
+    await members.stop()
+    await asyncio.gather(one.start(machine=MARKED), other.start(machine=CLEAN))
+    if (await members.leader_first())[0] is one:
         await one.group.transfer_leadership(other.peer)
     with pytest.raises(VersionNotInForce, match=r"send_fax.*retired"):
         await one.group.execute(MARKED.send_fax())
@@ -141,27 +142,29 @@ async def test_members_with_and_without_retired_code_restart_together(nodes: Nod
     [("field", "Order.fax"), ("attribute", "Shop.count")],
 )
 async def test_code_that_is_deleted_too_early_is_refused(
-    nodes: Nodes, deleted: str, named: str, has_snapshot: bool
+    members: Members, deleted: str, named: str, has_snapshot: bool
 ) -> None:
-    (node,) = await nodes.form(OLD())
-    await node.group.execute(OLD.place("1"))
+    member = await members.start(machine=OLD)
+    await member.group.execute(OLD.place("1"))
     if has_snapshot:
-        await node.group.snapshot()
-    await node.group.close()
+        await member.group.snapshot()
+    await member.stop()
     for version in (1, 2):
-        error = await node.failure(shop(version, deleted)())
+        error = await start_error(member, machine=shop(version, deleted))
         assert isinstance(error, GroupMismatch)
         assert named in str(error)
         harness = MachineHarness(OLD)
         harness.execute(OLD.place("1"))
         with pytest.raises(ConfigError, match=named):
             harness.restart(shop(version, deleted))
-    assert (await (await node.restart(OLD())).execute(OLD.place("1"))).result == 2
+    assert (await (await member.restart(machine=OLD)).execute(OLD.place("1"))).result == 2
 
 
 @pytest.mark.parametrize("code", [MARKED, CLEAN], ids=["marked", "clean"])
-async def test_old_client_loses_only_the_retired_command(code: Any) -> None:
-    async with member(code()) as node, node.client(OLD()) as client:
+async def test_old_client_loses_only_the_retired_command(code: Any, members: Members) -> None:
+    members.defaults = {}
+    member = await members.start(**SERVING | Settings(machine=code))
+    async with member.client(OLD()) as client:
         calls = [client.execute(it) for it in (OLD.place("1"), OLD.send_fax(), OLD.place("2"))]
         with pytest.raises(VersionNotInForce, match=r"send_fax.*retired"):
             await calls.pop(1)

@@ -17,9 +17,11 @@ from tests.groups.upgrades.support import (
     AddV2,
     Changed,
     Clear,
-    Nodes,
     Total,
+    start_error,
+    total_with,
 )
+from tests.support.members import Members
 
 
 class WithClear(V1):
@@ -50,62 +52,64 @@ def assert_names(error: BaseException | None, path: str) -> None:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("machine", "path"), [(Changed, "add.times"), (WithClear, "clear")])
 async def test_new_node_with_changed_commands_stops_and_bootstraps_nothing(
-    nodes: Nodes, machine: type[V1], path: str
+    members: Members, machine: type[V1], path: str
 ) -> None:
-    (first,) = await nodes.form(V1())
-    second = await nodes.add()
-    assert_names(await second.failure(machine()), path)
+    first = await members.start(machine=V1)
+    second = await members.add()
+    assert_names(await start_error(second, machine=machine), path)
     assert second.group.log_position.index == 0
     await first.group.execute(Add(1))
     report = await first.group.inspect()
     assert (len(report.members), "SCHEMA_MISMATCH" in report.refused) == (1, True)
-    assert await second.total_with(V1()) == 1
+    assert await total_with(second, V1) == 1
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_code_appends_nothing_to_a_stored_log(
-    nodes: Nodes, has_snapshot: bool
+    members: Members, has_snapshot: bool
 ) -> None:
-    (node,) = await nodes.form(V1())
+    member = await members.start(machine=V1)
     # The log is so long that the replay starts with a read, and the node leads meanwhile.
-    await node.group.execute_many([Add(1)] + [Add(0)] * 3000)
+    await member.group.execute_many([Add(1)] + [Add(0)] * 3000)
     if has_snapshot:
-        await node.group.snapshot()
-    await node.group.close()
+        await member.group.snapshot()
+    await member.stop()
     with pytest.raises(GroupTerminated) as raised:
-        await node.start(Changed()).execute(AddChanged(1, times=2))
+        await member.join(machine=Changed).execute(AddChanged(1, times=2))
     assert_names(raised.value.__cause__, "add.times")
-    await node.group.close()
-    assert await node.total_with(V1()) == 1
+    await member.stop()
+    assert await total_with(member, V1) == 1
 
 
 @pytest.mark.slow
 async def test_member_with_a_changed_later_version_stops_and_the_others_continue(
-    nodes: Nodes,
+    members: Members,
 ) -> None:
-    first, second, third = await nodes.form(V2(), V2(), V1())
-    await third.restart(V2())
-    await asyncio.gather(*(node.group.when().machine_version(2) for node in nodes))
-    await third.group.close()
-    error = await third.failure(ChangedV2())
+    first, second, third = [await members.add(machine=code) for code in (V2, V2, V1)]
+    await members.form(3)
+    await third.restart(machine=V2)
+    await asyncio.gather(*(member.group.when().machine_version(2) for member in members))
+    await third.stop()
+    error = await start_error(third, machine=ChangedV2)
     assert_names(error, "clear")
     assert "on peer" in str(error)
     await first.group.execute(AddV2(1))
     assert await second.group.query(Total()) == 100
 
 
-async def test_log_without_a_spec_adopts_the_schema_of_the_running_code(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Unrecorded())
-    await node.group.execute(Add(1))
-    await (await node.restart(V1())).execute(Add(1))
-    await node.group.execute(Add(1))
-    await node.group.close()
-    assert_names(await node.failure(Changed()), "add.times")
+async def test_log_without_a_spec_adopts_the_schema_of_the_running_code(members: Members) -> None:
+    member = await members.start(machine=Unrecorded)
+    await member.group.execute(Add(1))
+    await (await member.restart(machine=V1)).execute(Add(1))
+    await member.group.execute(Add(1))
+    await member.stop()
+    assert_names(await start_error(member, machine=Changed), "add.times")
 
 
 @pytest.mark.slow
-async def test_machine_without_a_schema_is_not_compared(nodes: Nodes) -> None:
-    first, second = await nodes.form(V1(), V1())
+async def test_machine_without_a_schema_is_not_compared(members: Members) -> None:
+    await members.form(2, machine=V1)
+    first, second = members
     await first.group.execute(Add(1))
-    assert await second.total_with(Unrecorded()) == 1
+    assert await total_with(second, Unrecorded) == 1

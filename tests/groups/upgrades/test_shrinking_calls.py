@@ -1,4 +1,7 @@
-"""Calls lose an argument, a field or a member of a type, while timers, tasks, clients and keys hold them."""
+"""Calls lose an argument, a field or a member of a type, while timers, tasks, clients and keys hold them.
+
+Rollouts run in the simulator, which repeats the timing of calls and restarts exactly.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -378,7 +381,9 @@ def test_status_names_the_timer_that_holds_up_a_removal() -> None:
         group.execute(group.nodes[0], OLD.hold("timer", pager="1"))
         group.deploy(MARKED, *group.nodes)
         leader: Any = cluster.group(cluster.leader)
-        assert "the timer 'timer' holds" in machine_host_of(leader).activation.failure.summary
+        failure = machine_host_of(leader).activation.failure
+        assert failure is not None
+        assert "the timer 'timer' holds" in failure.summary
         assert group.execute(cluster.leader, MARKED.put("a", pager="1")) == ["a"]
         cluster.run_for(UNTIL_TIMER)
         cluster.run(cluster.leader, leader.upgrade())

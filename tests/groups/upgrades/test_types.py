@@ -19,9 +19,9 @@ from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.state_machine.values.unknown import replace_unknown_literals
 from mosaik.testing import MachineHarness
-from tests.client.member import member
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import MANUAL_UPGRADE, start_error
 from tests.machines.machine.returned.shop import RENAMED, fee, shop
+from tests.support.members import SERVING, Members, Settings
 
 
 def release(version: int) -> Any:
@@ -69,25 +69,29 @@ SMS, FAST = Unknown("Kind", "sms"), Unknown("", "fast")
 
 
 @pytest.mark.slow
-async def test_new_member_is_refused_until_its_version_is_in_force(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD.Queue(), auto_upgrade=False)
-    group = await node.restart(NEW.Queue())
+async def test_new_member_is_refused_until_its_version_is_in_force(members: Members) -> None:
+    member = await members.start(machine=OLD.Queue, consensus=MANUAL_UPGRADE)
+    group = await member.restart(machine=NEW.Queue)
     jobs = [NEW.Job(NEW.Kind.SMS, "slow"), NEW.Job(NEW.Kind.EMAIL, "fast"), NEW.Job("sms", "slow")]
     for job in jobs:
         with pytest.raises(VersionNotInForce):
             await group.execute(NEW.Queue.submit(job))
     await group.execute(NEW.Queue.submit(NEW.Job(NEW.Kind.EMAIL, "slow")))
-    group = await node.restart(OLD.Queue())
+    group = await member.restart(machine=OLD.Queue)
     assert await group.query(OLD.Queue.counts()) == {OLD.Kind.EMAIL: ["slow"]}
-    group = await node.restart(NEW.Queue())
+    group = await member.restart(machine=NEW.Queue)
     await group.upgrade()
     await group.execute_many([NEW.Queue.submit(job) for job in jobs])
 
 
-async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields() -> None:
-    async with member(NEW.Queue()) as node, node.client(OLD.Queue()) as client:
+async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields(
+    members: Members,
+) -> None:
+    members.defaults = {}
+    member = await members.start(**SERVING | Settings(machine=NEW.Queue))
+    async with member.client(OLD.Queue()) as client:
         assert client.machine_version == 2
-        await node.group.execute(NEW.Queue.submit(NEW.Job(NEW.Kind.SMS, "fast", NEW.Retry([1]))))
+        await member.group.execute(NEW.Queue.submit(NEW.Job(NEW.Kind.SMS, "fast", NEW.Retry([1]))))
         assert await client.query(OLD.Queue.counts()) == {SMS: [FAST]}
         assert await client.query(OLD.Queue.last()) == Unknown("Cancelled", {"id": 7})
         job = (await client.execute(OLD.Queue.claim())).result
@@ -98,11 +102,10 @@ async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields() ->
 
 
 @pytest.mark.slow
-async def test_members_with_old_and_new_code_read_each_others_results(nodes: Nodes) -> None:
+async def test_members_with_old_and_new_code_read_each_others_results(members: Members) -> None:
     old, new = shop(), shop(*fee(5), *RENAMED)
-    await nodes.form(old(), old(), old())
-    leader, follower, _ = await nodes.by_role()
-    group = await follower.restart(new())
+    leader, follower, _ = await members.form(3, machine=old)
+    group = await follower.restart(machine=new)
     assert vars((await group.execute(new.pay(700))).result) == {
         "number": 1,
         "fee": 5,
@@ -183,16 +186,16 @@ def record(name: str = "Entry", **fields: Any) -> Any:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_type_of_an_attribute_stops_the_node(
-    nodes: Nodes, has_snapshot: bool
+    members: Members, has_snapshot: bool
 ) -> None:
-    (node,) = await nodes.form(holding(int)())
+    member = await members.start(machine=holding(int))
     if has_snapshot:
-        await node.group.snapshot()
-    await node.group.close()
-    error = await node.failure(holding(str)())
+        await member.group.snapshot()
+    await member.stop()
+    error = await start_error(member, machine=holding(str))
     assert isinstance(error, GroupMismatch)
     assert "Ledger.entries[value] was changed from int to str" in str(error)
-    await node.restart(holding(int | str)())
+    await member.restart(machine=holding(int | str))
 
 
 def test_harness_refuses_another_state_type_and_accepts_a_wider_one() -> None:

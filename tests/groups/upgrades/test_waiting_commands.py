@@ -1,4 +1,7 @@
-"""Many commands wait for the last member of a rollout, and only the first of each sender is repeated."""
+"""Many commands wait for the last member of a rollout, and only the first of each sender is repeated.
+
+Rollouts run in the simulator, which repeats the timing of calls and restarts exactly.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Generator

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import Client, Consistency
+from mosaik import Consistency
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import QueryOffline, VersionNotInForce
 from mosaik.machines.machine.replication.code import RowsCode
@@ -15,9 +15,9 @@ from mosaik.replica.apply.versions.deferral import Deferrals
 from mosaik.replica.requests.reads import ReadQueue
 from tests.groups.upgrades.member_calls import lead, problems, read, run
 from tests.groups.upgrades.releases import attribute, release
-from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE
 from tests.planting import Change, edits, returns
-from tests.support.fakes import KEY, World
+from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, requests_of
 from tests.waiting import until
 
@@ -30,28 +30,24 @@ NEW = release(INDEX, ("    @query\n", f"{COUNT.replace('orders', 'by')}{EARLY}  
 ROWS = 600
 
 
-def client_of(world: World, node: Node, **options: Any) -> Client[Any, Any, Any]:
-    options |= {"bootstrap": node.host.transport.addresses, "key": KEY}
-    return Client(world.network, machine=OLD(), transport=world.hub.bind, **options)
-
-
-async def last_member_is_down(nodes: Nodes, **settings: Any) -> tuple[Node, Node, Node]:
+async def last_member_is_down(members: Members, **settings: Any) -> tuple[Member, Member, Member]:
     """Return the leader, a follower, and the last member with the old code."""
-    leader, follower, last = await nodes.form(OLD(), OLD(), OLD(), **settings)
+    await members.form(3, machine=OLD, consensus=CONSENSUS | settings)
+    leader, follower, last = members
     await run(leader, "self.orders['a'] = Order(1)")
-    for node in leader, follower:
-        await node.restart(NEW())
-    await last.group.close()
-    await lead(leader, nodes)
+    for member in leader, follower:
+        await member.restart(machine=NEW)
+    await last.stop()
+    await lead(leader, members)
     return leader, follower, last
 
 
 @pytest.mark.slow
 async def test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
-    nodes: Nodes, world: World, **settings: Any
+    members: Members, **settings: Any
 ) -> None:
-    leader, follower, last = await last_member_is_down(nodes, **settings)
-    async with client_of(world, leader) as client:
+    leader, follower, last = await last_member_is_down(members, **settings)
+    async with leader.client(OLD()) as client:
         await client.execute(OLD.run("pass"))
         callers: list[Any] = [leader.group, follower.group]
         calls = [it.query(NEW.count(), each) for it in callers for each in Consistency]
@@ -67,7 +63,7 @@ async def test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
         ]
         assert isinstance(early[0], VersionNotInForce)
         assert await problems(follower) == {"calls_waiting": "warning"}
-        last.start(NEW())
+        last.join(machine=NEW)
         assert await asyncio.gather(*calls, return_exceptions=True) == [1] * 6
     await command
     assert await read(follower, "self.limit") == "1"
@@ -75,18 +71,14 @@ async def test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
 
 
 @pytest.mark.slow
-async def test_query_under_a_read_lease_waits_too(nodes: Nodes, world: World) -> None:
-    await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(
-        nodes, world, read_lease=0.5
-    )
+async def test_query_under_a_read_lease_waits_too(members: Members) -> None:
+    await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(members, read_lease=0.5)
 
 
 @pytest.mark.slow
-async def test_query_that_waits_in_vain_names_the_index_and_is_critical(
-    nodes: Nodes, world: World
-) -> None:
-    leader, follower, _ = await last_member_is_down(nodes)
-    async with client_of(world, leader, timeout=6) as client:
+async def test_query_that_waits_in_vain_names_the_index_and_is_critical(members: Members) -> None:
+    leader, follower, _ = await last_member_is_down(members)
+    async with leader.client(OLD(), timeout=6) as client:
         calls = [follower.group.query(NEW.count(), each) for each in Consistency]
         calls.append(client.query(OLD.count()))
         await asyncio.sleep(2)
@@ -101,73 +93,77 @@ async def test_query_that_waits_in_vain_names_the_index_and_is_critical(
 
 @pytest.mark.slow
 async def test_client_gets_its_answer_from_a_member_with_the_previous_code(
-    nodes: Nodes, world: World
+    members: Members,
 ) -> None:
-    await nodes.form(OLD(), OLD(), OLD())
-    leader, follower, _ = await nodes.by_role()
+    leader, follower, _ = await members.form(3, machine=OLD)
     await run(leader, "self.orders['a'] = Order(1)")
-    await follower.restart(NEW())
-    async with client_of(world, follower) as client:
+    await follower.restart(machine=NEW)
+    async with follower.client(OLD()) as client:
         assert await client.query(OLD.count()) == 1
     await asyncio.sleep(10)
     assert not await problems(follower)
 
 
 async def test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(
-    nodes: Nodes, world: World
+    members: Members,
 ) -> None:
-    leader, old, _ = await nodes.form(OLD(), OLD(), OLD())
+    await members.form(3, machine=OLD)
+    leader, old, _ = members
     await run(leader, "self.orders['a'] = Order(1)")
-    await leader.restart(NEW())
-    await lead(leader, nodes)
+    await leader.restart(machine=NEW)
+    await lead(leader, members)
     with pytest.raises(QueryOffline):
         await leader.group.query(NEW.count())
     assert leader.group.is_leader
-    async with client_of(world, leader) as client:
+    async with leader.client(OLD()) as client:
         assert [*await asyncio.gather(client.query(OLD.count()), return_exceptions=True)] == [1]
     assert await read(old, "self.limit") == "10"
 
 
 @pytest.mark.slow
 async def test_hand_over_for_a_query_detects_its_planted_bug(
-    nodes: Nodes, world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(Deferrals.on_query_failed, "self._client_period = period", "pass").plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(nodes, world)
+        await test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(members)
 
 
-async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    await node.restart(release(attribute("daily: Table[int, int]"), attribute("tax: int = 7"))())
-    assert await read(node, "len(self.daily), self.daily.get(1), self.tax") == "(0, None, 7)"
-    assert not await problems(node)
+async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(
+    members: Members,
+) -> None:
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    await member.restart(
+        machine=release(attribute("daily: Table[int, int]"), attribute("tax: int = 7"))
+    )
+    assert await read(member, "len(self.daily), self.daily.get(1), self.tax") == "(0, None, 7)"
+    assert not await problems(member)
 
 
-async def test_query_that_catches_the_error_and_scans_is_served(nodes: Nodes) -> None:
+async def test_query_that_catches_the_error_and_scans_is_served(members: Members) -> None:
     body = "\n        try: return len(self.by)\n        except VersionNotInForce: return"
     scanning = release(
         INDEX,
         ("class Plan", "from mosaik.errors import VersionNotInForce\nclass Plan"),
         ("    @query\n", COUNT.replace(" return", body) + "    @query\n"),
     )
-    (node,) = await nodes.form(OLD(), auto_upgrade=False)
-    await run(node, "self.orders['a'] = Order(1)")
-    assert await (await node.restart(scanning())).query(scanning.count()) == 1
-    assert not await problems(node)
+    member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
+    await run(member, "self.orders['a'] = Order(1)")
+    assert await (await member.restart(machine=scanning)).query(scanning.count()) == 1
+    assert not await problems(member)
 
 
-async def test_existing_calls_wait_while_a_sole_member_builds_the_index(nodes: Nodes) -> None:
-    (node,) = await nodes.form(OLD())
+async def test_existing_calls_wait_while_a_sole_member_builds_the_index(members: Members) -> None:
+    member = await members.start(machine=OLD)
     for start in range(0, ROWS, 100):
-        await run(node, f"for n in range({start}, {start + 100}): self.orders[str(n)] = Order(n)")
-    group = await node.restart(NEW())
+        await run(member, f"for n in range({start}, {start + 100}): self.orders[str(n)] = Order(n)")
+    group = await member.restart(machine=NEW)
     await until(lambda: bool(machine_host_of(group).leader.sweeps()))
     with pytest.raises(VersionNotInForce, match="is being built"):
         await group.query(NEW.early(), Consistency.WEAK)
     query = group.query(NEW.count(), Consistency.WEAK)
-    await run(node, "self.limit = len(self.by)")
-    assert (await query, await read(node, "self.limit")) == (ROWS, str(ROWS))
+    await run(member, "self.limit = len(self.by)")
+    assert (await query, await read(member, "self.limit")) == (ROWS, str(ROWS))
 
 
 BUGS: dict[str, Change] = {
@@ -181,8 +177,8 @@ BUGS: dict[str, Change] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
 async def test_scenario_detects_its_planted_bug(
-    name: str, nodes: Nodes, world: World, monkeypatch: pytest.MonkeyPatch
+    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     BUGS[name].plant(monkeypatch)
     with pytest.raises(AssertionError):
-        await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(nodes, world)
+        await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(members)

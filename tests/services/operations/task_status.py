@@ -1,8 +1,8 @@
 """Posts tasks to the post office, and reads what the status says about them."""
 
 from mosaik.groups import TaskCounts
-from tests.groups.upgrades.support import AnyGroup
 from tests.services.operations.post_office import Office
+from tests.support.members import AnyGroup
 from tests.support.probes import report_of
 
 

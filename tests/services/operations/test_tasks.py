@@ -18,13 +18,13 @@ from mosaik.replica.apply.task_reports import TaskFilter
 from mosaik.services.operations import tasks
 from mosaik.services.server import operations
 from mosaik.testing import Cluster, MachineHarness
-from tests.groups.upgrades.support import AnyGroup, Nodes
+from tests.groups.upgrades.support import CONSENSUS, on_sqlite
 from tests.monitoring.metrics import registry_of
 from tests.replica.snapshots.harness import QUICK
 from tests.services.operations.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
 from tests.services.operations.task_status import counts, messages, post
-from tests.support.fakes import KEY, World
-from tests.support.members import Members
+from tests.support.fakes import KEY
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import replica_of, report_of
 from tests.waiting import until
 
@@ -35,13 +35,13 @@ def _reset() -> None:
 
 
 @pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
-    return Nodes(world, tmp_path)
+def members(members: Members, tmp_path: Path) -> Members:
+    members.defaults.update(on_sqlite(tmp_path))
+    return members
 
 
-def operator_of(world: World, nodes: Nodes, role: Any = "operator") -> Operator:
-    addresses, key = nodes[0].host.transport.addresses, KEY.issue("ann", role=role)
-    return Operator(world.network, bootstrap=addresses, key=key, transport=world.hub.bind)
+def operator_of(members: Members, role: Any = "operator") -> Operator:
+    return members[0].operator(key=KEY.issue("ann", role=role))
 
 
 async def states(group: AnyGroup | Operator) -> list[str]:
@@ -50,11 +50,8 @@ async def states(group: AnyGroup | Operator) -> list[str]:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("is_remote", [False, True], ids=["follower", "operator"])
-async def test_tasks_are_listed_retried_and_cancelled(
-    world: World, nodes: Nodes, is_remote: bool
-) -> None:
-    await nodes.form(Office(), Office(), Office())
-    follower = (await nodes.by_role())[1]
+async def test_tasks_are_listed_retried_and_cancelled(members: Members, is_remote: bool) -> None:
+    follower = (await members.form(3, machine=Office))[1]
     group = follower.group
     BROKEN.add("bad")
     STUCK.add("slow")
@@ -63,7 +60,7 @@ async def test_tasks_are_listed_retried_and_cancelled(
     await post(group, "slow")
     await until(lambda: len(RUNS) == 5)
     ready, later = await post(group, "good"), await post(group, "good", after=3600)
-    async with operator_of(world, nodes) as operator:
+    async with operator_of(members) as operator:
         admin = operator if is_remote else group
         pending = ["running", "blocked", "running", "ready", "scheduled"]
         assert await states(admin) == ["failed"] * 3 + pending
@@ -86,11 +83,11 @@ async def test_tasks_are_listed_retried_and_cancelled(
 
 @pytest.mark.parametrize("limit", ["BATCH", "BATCH_BYTES"])
 async def test_retry_of_all_takes_each_task_once_although_it_fails_again(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, limit: str
+    members: Members, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     for module in (applied_tasks, commands):
         monkeypatch.setattr(module, limit, 2)
-    group = (await nodes.form(Office()))[0].group
+    group = (await members.start(machine=Office)).group
     BROKEN.add("bad")
     ids = [await post(group, "bad") for _ in range(5)]
     await until(lambda: counts(group).failed == 5)
@@ -99,8 +96,10 @@ async def test_retry_of_all_takes_each_task_once_although_it_fails_again(
     assert sorted(RUNS) == sorted(ids * 2)
 
 
-async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(nodes: Nodes) -> None:
-    group = (await nodes.form(Office()))[0].group
+async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(
+    members: Members,
+) -> None:
+    group = (await members.start(machine=Office)).group
     BROKEN.add("bad")
     id = await post(group, "bad")
     await until(lambda: counts(group).failed)
@@ -114,14 +113,14 @@ async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(nod
 
 @pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
 async def test_cancel_takes_only_the_tasks_that_match_every_argument(
-    world: World, nodes: Nodes, is_remote: bool
+    members: Members, is_remote: bool
 ) -> None:
-    group = (await nodes.form(Office()))[0].group
+    group = (await members.start(machine=Office)).group
     STUCK.add("slow")
     running, _ = await post(group, "slow", "q"), await post(group, "good", "q")
     await post(group, "good", after=3600)
     await until(lambda: RUNS)
-    async with operator_of(world, nodes) as operator:
+    async with operator_of(members) as operator:
         admin = operator if is_remote else group
         assert await admin.tasks.cancel(id=running, state="scheduled") == 0
         assert await admin.tasks.cancel(state="scheduled") == 1
@@ -131,11 +130,11 @@ async def test_cancel_takes_only_the_tasks_that_match_every_argument(
 
 
 async def test_cancel_and_retry_without_a_filter_are_refused_by_caller_and_member(
-    world: World, nodes: Nodes
+    members: Members,
 ) -> None:
-    group = (await nodes.form(Office()))[0].group
+    group = (await members.start(machine=Office)).group
     await post(group, "good", after=3600)
-    async with operator_of(world, nodes) as operator:
+    async with operator_of(members) as operator:
         for call in group.tasks.cancel, group.tasks.retry, operator.tasks.cancel:
             with pytest.raises(ConfigError, match="pass id=, function= or state="):
                 await call(id=None)
@@ -175,12 +174,12 @@ def test_harness_selects_tasks_as_a_group_does() -> None:
         MachineHarness(Counter).tasks.list()
 
 
-async def test_tasks_need_a_machine_and_the_role_of_an_operator(world: World, nodes: Nodes) -> None:
-    (node,) = await nodes.form(Counter())
-    assert (await node.group.inspect()).tasks is None
+async def test_tasks_need_a_machine_and_the_role_of_an_operator(members: Members) -> None:
+    member = await members.start(machine=Counter)
+    assert (await member.group.inspect()).tasks is None
     with pytest.raises(ConfigError, match="only a Machine has tasks"):
-        await node.group.tasks.list()
-    async with operator_of(world, nodes, "write") as it:
+        await member.group.tasks.list()
+    async with operator_of(members, "write") as it:
         for call in (it.tasks.list, it.tasks.retry, it.tasks.cancel):
             with pytest.raises(PermissionDenied):
                 await call(state="failed")
@@ -210,10 +209,10 @@ async def test_status_and_metrics_show_failures_without_application_data(members
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("queue", [None, "q"])
 async def test_status_reports_a_backlog(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, queue: str | None
+    members: Members, monkeypatch: pytest.MonkeyPatch, queue: str | None
 ) -> None:
     monkeypatch.setattr("mosaik.services.status.problems.tasks._OVERDUE", 0.5)
-    group = (await nodes.form(Office()))[0].group
+    group = (await members.start(machine=Office)).group
     STUCK.add("slow")
     await post(group, "slow", queue)
     await post(group, "slow")
@@ -227,17 +226,17 @@ async def test_status_reports_a_backlog(
     assert "(task_bytes)" in messages(group)["limit_nearly_reached"]
 
 
-async def test_task_waits_visibly_in_safe_mode_and_for_code_that_has_it(nodes: Nodes) -> None:
-    (node,) = await nodes.form(Office(), safe_mode=True)
-    id = await post(node.group, "good")
+async def test_task_waits_visibly_in_safe_mode_and_for_code_that_has_it(members: Members) -> None:
+    member = await members.start(machine=Office, consensus=CONSENSUS | {"safe_mode": True})
+    id = await post(member.group, "good")
     await asyncio.sleep(1)
-    assert (await states(node.group), counts(node.group).overdue_seconds) == (["held"], 0)
-    group = await node.restart(Closed(), safe_mode=False)
+    assert (await states(member.group), counts(member.group).overdue_seconds) == (["held"], 0)
+    group = await member.restart(machine=Closed, consensus=CONSENSUS | {"safe_mode": False})
     assert (await states(group), counts(group).overdue_seconds) == (["unknown"], 0)
     assert "lacks the task send" in messages(group)["task_unknown"]
     assert not RUNS
-    await node.restart(Office(), safe_mode=False)
-    await until(lambda: node.machine.confirmed == [id])
+    await member.restart(machine=Office, consensus=CONSENSUS | {"safe_mode": False})
+    await until(lambda: member.machine.confirmed == [id])
 
 
 def test_count_between_two_sort_keys_agrees_with_a_scan_across_leaves() -> None:
@@ -285,14 +284,14 @@ async def test_node_command_runs_tasks(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
 async def test_tasks_are_found_paused_retried_and_cancelled_by_function(
-    world: World, nodes: Nodes, is_remote: bool
+    members: Members, is_remote: bool
 ) -> None:
-    (node,) = await nodes.form(Swept())
-    group = node.group
+    member = await members.start(machine=Swept)
+    group = member.group
     BROKEN.add("bad")
     failed = await post(group, "bad")
     await until(lambda: counts(group).failed)
-    async with operator_of(world, nodes) as operator:
+    async with operator_of(members) as operator:
         admin = operator if is_remote else group
         assert [await admin.tasks.pause("send") for _ in range(2)] == [True, False]
         ids = [await post(group, "good", "q") for _ in range(3)]

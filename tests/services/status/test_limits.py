@@ -24,9 +24,8 @@ from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
 from tests.etcd.support import connect, etcd_address, with_front
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import on_sqlite
 from tests.monitoring.metrics import registry_of
-from tests.support.fakes import World
 from tests.support.members import SERVING, AnyGroup, Members, Settings
 from tests.support.probes import applier_of, replica_of, report_of
 from tests.waiting import until
@@ -35,11 +34,6 @@ from tests.waiting import until
 @pytest.fixture(autouse=True)
 def _measure_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "_MAX_AGE", 0)
-
-
-@pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
-    return Nodes(world, tmp_path)
 
 
 class Reminders(Machine, name="reminders", version=3):
@@ -183,8 +177,11 @@ async def test_report_measures_the_etcd_port(members: Members) -> None:
         assert used == [1, 2]
 
 
-async def test_limit_of_another_member_is_named_and_holds_up_no_restart(nodes: Nodes) -> None:
-    one, two = await nodes.form(Counter(), Counter())
+async def test_limit_of_another_member_is_named_and_holds_up_no_restart(
+    members: Members, tmp_path: Path
+) -> None:
+    await members.form(2, **on_sqlite(tmp_path) | Settings(machine=Counter))
+    one, two = members
     replica_of(two.group).state.node_limits.sources["test"] = lambda: [
         LimitReport("clients", 9, 10)
     ]

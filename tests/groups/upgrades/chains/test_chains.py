@@ -1,6 +1,8 @@
 """No chain of edits changes an acknowledged value, and ``mosaik schema check`` predicts every outcome.
 
 ``MOSAIK_CHAINS=100:200`` selects other seeds, and ``-rP`` shows what each chain has exercised.
+
+Groups run in the simulator, so that a seed repeats a failure.
 """
 
 import os

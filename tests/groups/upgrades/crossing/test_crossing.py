@@ -1,6 +1,8 @@
 """No edit changes a value in any role, and the edits that the documentation allows are accepted.
 
 ``MOSAIK_CROSSING=1`` selects another seed, which draws other kinds of class, shapes and groups.
+
+Groups run in the simulator, so that a seed repeats a failure.
 """
 
 import os
