@@ -226,12 +226,12 @@ class Members(list[Member]):
         voters: The ``bootstrap_expect`` of members whose settings name none.
     """
 
-    def __init__(self, directory: Path, **defaults: Unpack[Settings]) -> None:
+    def __init__(self, root: Path, **defaults: Unpack[Settings]) -> None:
         super().__init__()
         self.world = World()
         self.defaults = defaults
         self.voters = 1
-        self._directory = directory
+        self._directory = root
 
     @property
     def groups(self) -> list[AnyGroup]:
