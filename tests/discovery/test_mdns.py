@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from mosaik import Client, Group, Network
+from mosaik import Client, Network
 from mosaik.config import Config
 from mosaik.discovery import mdns
 from mosaik.discovery.mdns import MAX_HINTS, Mdns
@@ -24,12 +23,14 @@ from mosaik.transport import MemoryHub
 from tests.discovery import mdns_starts
 from tests.processes.support.namespaces import NetworkNamespaces
 from tests.support.fakes import KEY, fast
+from tests.support.members import Members, Settings
 from tests.support.probes import discovery_of
 from tests.waiting import leave_time, until
 
 pytest.importorskip("zeroconf")
 
 INTERFACES: Callable[[str], list[str]] = mdns._interfaces
+MEMBER = Settings(machine=KeyValue, storage=None, consensus=fast(bootstrap_expect=1))
 
 
 @pytest.fixture
@@ -37,11 +38,6 @@ def name(monkeypatch: pytest.MonkeyPatch) -> str:
     """Confine clients to loopback too, and return a network name that no other test hears."""
     monkeypatch.setattr(mdns, "_interfaces", Mock(return_value=["127.0.0.1"]))
     return os.urandom(8).hex()
-
-
-def join(network: Network) -> Group[Any, Any, Any]:
-    stage = network.groups().with_key(KEY).with_state_machine(KeyValue())
-    return stage.with_consensus_config(fast(bootstrap_expect=1)).join()
 
 
 @pytest.mark.parametrize(
@@ -76,14 +72,16 @@ def test_stale_announcement_does_not_hide_the_address_of_a_live_one() -> None:
     assert set(search.hints[peer]) == {"10.0.0.1:1", "10.0.0.1:2"}
 
 
-async def test_nodes_and_a_client_find_each_other_without_addresses(name: str) -> None:
+async def test_nodes_and_a_client_find_each_other_without_addresses(
+    members: Members, name: str
+) -> None:
     config = Config.load(environ={"MOSAIK_NETWORK__MDNS": "true"})
     async with (
         Network(name, mdns=True) as one,
         Network(name, config=config) as two,
         Network(f"not {name}", mdns=True) as other,
     ):
-        groups = [join(one), join(two)]
+        groups = [(await members.join(**MEMBER | Settings(host=node))).group for node in (one, two)]
         await until(lambda: all(len(group.bonds()) == 1 for group in groups))
         async with Client(name, mdns=True, key=KEY, machine=KeyValue(), timeout=60) as client:
             await client.execute(Put("key", b"value"))
@@ -94,7 +92,7 @@ async def test_nodes_and_a_client_find_each_other_without_addresses(name: str) -
 
 @pytest.mark.slow
 async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_one(
-    name: str, monkeypatch: pytest.MonkeyPatch
+    members: Members, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mdns, "FIRST_ANSWERS", 1e6)
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 1e6)
@@ -102,7 +100,8 @@ async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_
     await stale.start(lambda: None, SecretKey.generate().peer, lambda: ["127.0.0.1:1"])
     try:
         async with Network(name, mdns=True) as node:
-            group, search = join(node), discovery_of(node)._mdns
+            group = (await members.join(**MEMBER | Settings(host=node))).group
+            search = discovery_of(node)._mdns
             assert search is not None
             await until(lambda: search.hints)
             await leave_time(0.6)
@@ -114,6 +113,7 @@ async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_
 
 
 async def test_join_without_bootstrap_expect_is_refused_except_for_an_observer(name: str) -> None:
+    """It joins by itself, because the builder's defaults are its subject."""
     async with Network(name, mdns=True) as node:
         stage = node.groups().with_key(KEY)
         with pytest.raises(ConfigError, match="mdns requires bootstrap_expect"):

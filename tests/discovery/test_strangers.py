@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
 import pytest
 
-from mosaik import Client, Network, Operator
 from mosaik.discovery import DiscoveryConfig
 from mosaik.discovery.wire import Entries
 from mosaik.machines import KeyValue
@@ -17,9 +15,10 @@ from mosaik.machines.key_value import Put
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.replica.bonds import bootstrap_guard
-from mosaik.transport import CloseReason, MemoryHub, TlsTransport
+from mosaik.transport import CloseReason, TlsTransport
 from tests.discovery.conftest import Attacker
-from tests.support.fakes import KEY, fast
+from tests.support.fakes import FAST
+from tests.support.members import Members, Settings
 from tests.support.probes import discovery_of
 from tests.waiting import leave_time, until
 
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from tests.discovery.conftest import Net
 
 FOREVER = 1e6
+MEMBER = Settings(machine=KeyValue, directory=None, storage=None, consensus=FAST)
 
 
 def false_peer(network: Digest, *groups: Digest) -> SignedPeerEntry:
@@ -41,50 +41,43 @@ def false_peer(network: Digest, *groups: Digest) -> SignedPeerEntry:
 
 
 async def test_false_peers_delay_neither_a_bootstrap_nor_a_new_member(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", FOREVER)
-    hub, limits = MemoryHub(), DiscoveryConfig(max_peers=40)
-    async with AsyncExitStack() as stack:
-        nodes = [
-            await stack.enter_async_context(Network("n", transport=hub.bind, discovery=limits))
-            for _ in range(3)
-        ]
-        stages = [
-            node.groups().with_key(KEY).with_state_machine(KeyValue()).with_consensus_config(fast())
-            for node in nodes
-        ]
-        groups = [stages[0].join()]
-        for node in nodes:
-            for _ in range(limits.max_peers):
-                node.discovery().feed(false_peer(node.network_id, groups[0].id))
-            discovery_of(node)._gossip.budget.charge(FOREVER)
-            discovery_of(node)._dialer._budget.charge(FOREVER)
-        await asyncio.wait_for(groups[0].when().online(), 30)
-        for node, stage in zip(nodes[1:], stages[1:], strict=True):
-            groups.append(stage.join())
-            await until(lambda: node.discovery().me().groups)  # noqa: B023 - awaited at once
-            await node.discovery().dial(*nodes[0].addresses)
-        await until(lambda: all(len(group.bonds()) == 2 for group in groups))
+    limits = DiscoveryConfig(max_peers=40)
+    for _ in range(3):
+        await members.add(
+            **MEMBER | Settings(network={"discovery": limits, "bootstrap": ()}, memory_links=True)
+        )
+    nodes = [member.network for member in members]
+    groups = [members[0].join()]
+    for node in nodes:
+        for _ in range(limits.max_peers):
+            node.discovery().feed(false_peer(node.network_id, groups[0].id))
+        discovery_of(node)._gossip.budget.charge(FOREVER)
+        discovery_of(node)._dialer._budget.charge(FOREVER)
+    await asyncio.wait_for(groups[0].when().online(), 30)
+    for node, member in zip(nodes[1:], members[1:], strict=True):
+        groups.append(member.join())
+        await until(lambda: node.discovery().me().groups)  # noqa: B023 - awaited at once
+        await node.discovery().dial(*nodes[0].addresses)
+    await until(lambda: all(len(group.bonds()) == 2 for group in groups))
 
 
 @pytest.mark.slow
-async def test_member_client_and_operator_connect_while_strangers_have_no_budget() -> None:
-    async with AsyncExitStack() as stack:
-        first = await stack.enter_async_context(Network("n"))
-        assert isinstance(first.transport, TlsTransport)
-        first.transport._budget.charge(FOREVER)
-        stage = first.groups().with_key(KEY).with_state_machine(KeyValue())
-        group = stage.with_consensus_config(fast()).join()
-        await group.when().online()
-        async with Client("n", bootstrap=first.addresses, key=KEY, machine=KeyValue()) as client:
-            await client.execute(Put("key", b"value"))
-        async with Operator("n", bootstrap=first.addresses, key=KEY) as operator:
-            await operator.status()
-        second = await stack.enter_async_context(Network("n", bootstrap=first.addresses))
-        stage = second.groups().with_key(KEY).with_state_machine(KeyValue())
-        joined = stage.with_consensus_config(fast()).join()
-        await until(lambda: len(joined.bonds()) == 1)
+async def test_member_client_and_operator_connect_while_strangers_have_no_budget(
+    members: Members,
+) -> None:
+    first = await members.add(**MEMBER | Settings(network={}))
+    assert isinstance(first.network.transport, TlsTransport)
+    first.network.transport._budget.charge(FOREVER)
+    await first.start()
+    async with first.client(KeyValue()) as client:
+        await client.execute(Put("key", b"value"))
+    async with first.operator() as operator:
+        await operator.status()
+    second = await members.join(**MEMBER | Settings(network={}))
+    await until(lambda: len(second.group.bonds()) == 1)
 
 
 async def test_gossip_of_a_stranger_waits_for_the_budget(net: Net) -> None:

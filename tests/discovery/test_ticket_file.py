@@ -12,12 +12,14 @@ from mosaik import Network
 from mosaik.client.settings import _TicketReader
 from mosaik.discovery import ticket_file
 from mosaik.discovery.ticket_file import CLOCK_SKEW, TicketFile
+from mosaik.machines import NoOp
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS
 from mosaik.services.status.problems.diagnosis import own_problems
 from mosaik.tickets import Jwt, JwtTicketBuilder, Ticket
 from tests.planting import Change, edits, returns, skips
 from tests.platforms import needs_posix
-from tests.support.fakes import FAST, KEY
+from tests.support.fakes import FAST
+from tests.support.members import Members
 from tests.support.probes import replica_of
 from tests.tickets.forge import ED, ES, OTHER
 from tests.waiting import until
@@ -145,7 +147,10 @@ async def test_client_presents_its_good_ticket_beside_a_bad_file(holder: Holder)
 
 @needs_posix("symbolic links")
 async def test_node_follows_a_mounted_secret_and_reports_its_loss(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    members: Members,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def mount(version: str) -> None:
         ticket = TICKETS.claim("jti", version).build(network.peer)
@@ -164,18 +169,18 @@ async def test_node_follows_a_mounted_secret_and_reports_its_loss(
     async with Network.from_config(tmp_path / "mosaik.toml") as network:
         await mount("1")
         await mount("2")
-        async with network.groups().with_key(KEY).with_consensus_config(FAST).join() as group:
-            await group.when().online()
-            running = replica_of(group)
-            (tmp_path / "..data").unlink()
-            await until(lambda: running.node.has_bad_ticket_file)
-            report = await group.inspect()
-            (problem,) = [each for each in report.problems if each.code == "ticket_not_loaded"]
-            assert report.online
-            assert running.view is not None
-            assert problem not in own_problems(running, running.view), "peers are told these"
-            await mount("3")
-            assert problem not in (await group.inspect()).problems
+        member = await members.start(host=network, machine=NoOp, storage=None, consensus=FAST)
+        group = member.group
+        running = replica_of(group)
+        (tmp_path / "..data").unlink()
+        await until(lambda: running.node.has_bad_ticket_file)
+        report = await group.inspect()
+        (problem,) = [each for each in report.problems if each.code == "ticket_not_loaded"]
+        assert report.online
+        assert running.view is not None
+        assert problem not in own_problems(running, running.view), "peers are told these"
+        await mount("3")
+        assert problem not in (await group.inspect()).problems
     assert caplog.text.count("keeps its old ticket") == 1
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
 from mosaik.errors import ConfigError
-from mosaik.groups import ConsensusConfig, Group, GroupKey
+from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
@@ -17,8 +16,10 @@ from mosaik.primitives.ticket import MAX_TICKET_SIZE
 from mosaik.replica.bonds import admission
 from mosaik.tickets import Expiration, Jwt, Ticket, TicketValidator
 from mosaik.tickets.validator import class_of, signature_of
+from tests.support.members import Member, Members, Settings
 from tests.tickets.attacks import ATTACKS, Attack
 from tests.tickets.forge import HS, NOW, PEER, claims, forged
+from tests.tickets.steps import requiring
 from tests.waiting import until
 
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.1)
@@ -54,11 +55,6 @@ class AcceptAll:
         return Expiration.never()
 
 
-def join(node: Network, key: GroupKey, validator: TicketValidator) -> Group[Any, Any, Any]:
-    builder = node.groups().with_key(key).with_state_machine(Counter())
-    return builder.require_ticket(validator).with_consensus_config(FAST).join()
-
-
 def ticket_of(node: Network) -> Ticket:
     """Return a valid ticket for the node."""
     return Ticket(Jwt.class_, forged(HS, claims(sub=node.peer.hex())))
@@ -67,51 +63,52 @@ def ticket_of(node: Network) -> Ticket:
 class Target(NamedTuple):
     """A victim node and the attacker named in the tokens, connected by discovery."""
 
-    victim: Network
-    attacker: Network
+    victim: Member
+    attacker: Member
 
     async def admits(self, attack: Attack) -> bool:
         """Wait for the victim's decision and return True if the attacker got a bond."""
         # a new group for each attack, so that refusals are counted separately
         key = GroupKey.generate()
-        self.attacker.discovery().replace_ticket(Ticket(Jwt.class_, attack.token))
-        async with join(self.victim, key, attack.validator) as group:
+        self.attacker.network.discovery().replace_ticket(Ticket(Jwt.class_, attack.token))
+        async with self.victim.join(key=key, steps=requiring(attack.validator)) as group:
             bonds = group.bonds()
-            async with join(self.attacker, key, AcceptAll(attack.validator)):
+            async with self.attacker.join(key=key, steps=requiring(AcceptAll(attack.validator))):
                 await until(lambda: bonds.refused.keys() - _CROSSED or not bonds.is_empty)
                 assert bonds.refused.keys() - _CROSSED <= {"NOT_ALLOWED"}
                 return not bonds.is_empty
 
 
 @pytest.fixture
-async def target(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Target]:
+async def target(monkeypatch: pytest.MonkeyPatch, members: Members) -> Target:
     monkeypatch.setattr(admission, "time", FixedClock)
-    async with (
-        Network("attacks") as victim,
-        Network(
-            "attacks", identity=SecretKey.from_bytes(bytes(range(32))), bootstrap=victim.addresses
-        ) as attacker,
-    ):
-        assert attacker.peer == PEER
-        victim.discovery().add_ticket(ticket_of(victim))
-        await attacker.discovery().dial(*victim.addresses)
-        yield Target(victim, attacker)
+    members.defaults.update(Settings(network={}, directory=None, storage=None, consensus=FAST))
+    victim = await members.add()
+    attacker = await members.add(network={"identity": SecretKey.from_bytes(bytes(range(32)))})
+    assert attacker.peer == PEER
+    victim.network.discovery().add_ticket(ticket_of(victim.network))
+    await attacker.network.discovery().dial(*victim.addresses)
+    return Target(victim, attacker)
 
 
 FITTING = {name: each for name, each in ATTACKS.items() if len(each.token) <= MAX_TICKET_SIZE}
 
 
 @pytest.mark.slow
-async def test_group_rejects_every_attack_and_admits_honest_node(target: Target) -> None:
+async def test_group_rejects_every_attack_and_admits_honest_node(
+    members: Members, target: Target
+) -> None:
     key, validator = GroupKey.generate(), Jwt.with_key(HS)
-    async with Network("attacks", bootstrap=target.victim.addresses) as honest:
-        honest.discovery().add_ticket(ticket_of(honest))
-        async with join(target.victim, key, validator) as group, join(honest, key, validator):
-            await until(lambda: group.bonds().contains_peer(honest.peer))
-            admitted = [name for name, attack in FITTING.items() if await target.admits(attack)]
-            assert admitted == []
-            assert group.bonds().contains_peer(honest.peer)
-            assert (await group.execute(Counter.Increment(1))).result == 1
+    honest = await members.add(network={"bootstrap": target.victim.addresses})
+    honest.network.discovery().add_ticket(ticket_of(honest.network))
+    group = target.victim.join(key=key, steps=requiring(validator))
+    honest.join(key=key, steps=requiring(validator))
+    await until(lambda: group.bonds().contains_peer(honest.peer))
+    admitted = [name for name, attack in FITTING.items() if await target.admits(attack)]
+    assert admitted == []
+    assert group.bonds().contains_peer(honest.peer)
+    assert (await group.execute(Counter.Increment(1))).result == 1
+    await group.close()
 
 
 @pytest.mark.slow

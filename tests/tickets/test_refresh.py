@@ -8,16 +8,20 @@ from typing import Any
 
 import pytest
 
-from mosaik import ConfigError, ConsensusConfig, Digest, Group, GroupKey, Network
+from mosaik import ConfigError, ConsensusConfig, Digest, GroupKey, Network
 from mosaik.errors import CodecError
+from mosaik.machines import NoOp
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, PeerEntry
-from mosaik.tickets import Expiration, InvalidTicket, Jwt, Ticket, TicketValidator
+from mosaik.tickets import Expiration, InvalidTicket, Jwt, Ticket
 from mosaik.tickets.validator import valid_until
+from tests.support.fakes import KEY
+from tests.support.members import Members, Settings
 from tests.tickets.forge import HS, forged
+from tests.tickets.steps import requiring
 from tests.waiting import until
 
 FAST = ConsensusConfig(heartbeat_interval=0.1, election_timeout=0.4, bootstrap_delay=0.1)
-KEY = GroupKey.from_secret("refresh")
+MEMBER = Settings(machine=NoOp, storage=None, consensus=FAST)
 PASS = Digest("pass")
 MANY = 5 * MAX_TICKETS_OF_CLASS
 
@@ -50,10 +54,6 @@ def token(node: Network, seconds: int, **claims: Any) -> Ticket:
     return Ticket(Jwt.class_, forged(HS, members))
 
 
-def join(node: Network, validator: TicketValidator, key: GroupKey = KEY) -> Group[Any, Any, Any]:
-    return node.groups().with_key(key).require_ticket(validator).with_consensus_config(FAST).join()
-
-
 @pytest.fixture
 async def node() -> AsyncIterator[Network]:
     async with Network("refresh") as network:
@@ -68,12 +68,15 @@ async def test_add_ticket_drops_expired_tokens(node: Network) -> None:
     assert node.discovery().me().tickets == (fresh,)
 
 
-async def test_add_ticket_keeps_an_expired_token_within_a_groups_leeway(node: Network) -> None:
+async def test_add_ticket_keeps_an_expired_token_within_a_groups_leeway(
+    members: Members, node: Network
+) -> None:
     late = token(node, -10, iss="a")
-    async with join(node, Jwt.with_key(HS).allow_issuer("a").leeway(600)):
-        node.discovery().add_ticket(late)
-        node.discovery().add_ticket(token(node, 600, iss="b"))
-        assert late in node.discovery().me().tickets
+    validator = Jwt.with_key(HS).allow_issuer("a").leeway(600)
+    await members.join(**MEMBER | Settings(host=node, steps=requiring(validator)))
+    node.discovery().add_ticket(late)
+    node.discovery().add_ticket(token(node, 600, iss="b"))
+    assert late in node.discovery().me().tickets
 
 
 async def test_refreshing_unexpired_tokens_keeps_a_token_of_another_purpose(node: Network) -> None:
@@ -98,18 +101,23 @@ async def test_tokens_valid_only_later_do_not_displace_the_current_one(node: Net
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("seconds", "padding"), [(600, 0), (-600, 0), (600, 15_000)])
 async def test_refreshing_opaque_tickets_keeps_the_ticket_of_another_group(
-    node: Network, seconds: int, padding: int
+    members: Members, node: Network, seconds: int, padding: int
 ) -> None:
     front, back = Passes("front"), Passes("back")
-    async with join(node, front), join(node, back, GroupKey.generate()):
-        node.discovery().add_ticket(pass_for("back", 300))
-        for number in range(MANY):
-            assert node.discovery().add_ticket(pass_for("front", seconds + number, padding))
-        node.discovery().add_ticket(pass_for("front", 900))
-        valid_until([front, back], node.discovery().me(), time.time())
+    await members.join(**MEMBER | Settings(host=node, steps=requiring(front)))
+    await members.join(
+        **MEMBER | Settings(host=node, steps=requiring(back), key=GroupKey.generate())
+    )
+    node.discovery().add_ticket(pass_for("back", 300))
+    for number in range(MANY):
+        assert node.discovery().add_ticket(pass_for("front", seconds + number, padding))
+    node.discovery().add_ticket(pass_for("front", 900))
+    valid_until([front, back], node.discovery().me(), time.time())
 
 
-async def test_validator_with_methods_bonds_like_one_with_attributes(node: Network) -> None:
+async def test_validator_with_methods_bonds_like_one_with_attributes(
+    members: Members, node: Network
+) -> None:
     class Attributes:
         class_, signature, validate = PASS, Digest("front"), Passes("front").validate
 
@@ -118,8 +126,11 @@ async def test_validator_with_methods_bonds_like_one_with_attributes(node: Netwo
         await peer.discovery().dial(*node.addresses)
         for each in (node, peer):
             each.discovery().add_ticket(pass_for("front", 600))
-        async with join(node, Passes("front")) as group, join(peer, Attributes()):
-            await until(lambda: group.bonds().contains_peer(peer.peer))
+        member = await members.join(
+            **MEMBER | Settings(host=node, steps=requiring(Passes("front")))
+        )
+        await members.join(**MEMBER | Settings(host=peer, steps=requiring(Attributes())))
+        await until(lambda: member.group.bonds().contains_peer(peer.peer))
 
 
 @pytest.mark.parametrize("member", ["class_", "signature"])
