@@ -18,7 +18,8 @@ from mosaik.services import leadership
 from mosaik.services.leadership import LeaderMover, preferred_leader
 from tests.groups.counters import CounterGroup
 from tests.replica.bonds.many_groups import join_many
-from tests.support.fakes import World, fast
+from tests.support.fakes import fast
+from tests.support.members import Members
 from tests.support.probes import mesh_of, peer_of, port_of, replica_of, view_of
 from tests.waiting import until
 
@@ -72,9 +73,9 @@ def is_formed(group: CounterGroup) -> bool:
 
 
 @pytest_asyncio.fixture
-async def misplaced(world: World) -> AsyncIterator[Pair]:
+async def misplaced(members: Members) -> AsyncIterator[Pair]:
     """The unpinned leader of a new group, and its preferred leader, which is another node."""
-    replicas = join_many([await world.node() for _ in range(3)], 1, CONFIG)
+    replicas = await join_many(members, [await members.world.node() for _ in range(3)], 1, CONFIG)
     await until(lambda: all(map(is_formed, replicas)) and any(r.is_leader for r in replicas), 60)
     target = preferred(replicas)
     if target.is_leader:
@@ -110,12 +111,12 @@ def test_preferred_leaders_of_thousand_groups_are_even_and_stable() -> None:
 
 @pytest.mark.slow
 async def test_leaders_spread_under_load_and_no_command_fails(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = [await world.node() for _ in range(3)]
+    nodes = [await members.world.node() for _ in range(3)]
     with monkeypatch.context() as patch:
         patch.setattr(leadership, "_target", no_target)
-        handles = join_many(nodes, 48, CONFIG)
+        handles = await join_many(members, nodes, 48, CONFIG)
         await until(lambda: all(map(is_formed, handles)), 200)
     groups = [handles[start : start + 3] for start in range(0, len(handles), 3)]
 
@@ -135,12 +136,12 @@ async def test_leaders_spread_under_load_and_no_command_fails(
 
 @pytest.mark.slow
 async def test_reluctant_node_gives_up_all_its_groups(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leadership, "MIN_GROUPS", 2)
-    nodes = [await world.node() for _ in range(3)]
-    willing = join_many(nodes[:1], 2, CONFIG)
-    reluctant = join_many(nodes[1:], 2, CONFIG.with_leadership(Reluctant()))
+    nodes = [await members.world.node() for _ in range(3)]
+    willing = await join_many(members, nodes[:1], 2, CONFIG)
+    reluctant = await join_many(members, nodes[1:], 2, CONFIG.with_leadership(Reluctant()))
     await until(lambda: all(map(is_formed, willing + reluctant)), 60)
     await until(lambda: all(each.is_leader for each in willing), 60)
 
@@ -154,11 +155,11 @@ async def test_reluctant_node_gives_up_all_its_groups(
     await close(willing + reluctant)
 
 
-async def test_node_with_few_groups_moves_no_leader(world: World) -> None:
-    node = await world.node()
-    groups = join_many([node], leadership.MIN_GROUPS - 1, CONFIG)
+async def test_node_with_few_groups_moves_no_leader(members: Members) -> None:
+    node = await members.world.node()
+    groups = await join_many(members, [node], leadership.MIN_GROUPS - 1, CONFIG)
     assert node.groups._mover._task is None
-    groups += join_many([node], 1, CONFIG, first=len(groups))
+    groups += await join_many(members, [node], 1, CONFIG, first=len(groups))
     assert node.groups._mover._task is not None
     await close(groups)
 

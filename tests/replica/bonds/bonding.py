@@ -5,22 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from mosaik.errors import LinkClosed
-from mosaik.groups import Group, GroupConfig, GroupKey
+from mosaik.groups import GroupConfig, GroupKey
 from mosaik.machines import NoOp
 from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
 from mosaik.transport import Link
-from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeNode, fast
+from tests.support.members import DISKLESS, AnyGroup, Member, Members, Settings
 
 CONFIG = fast(max_missed_heartbeats=3)
 GROUP = GroupConfig(KEY, CONFIG, NoOp().signature())
-AnyGroup = Group[Any, Any, Any]
-
-
-def join(node: FakeNode) -> AnyGroup:
-    stage = node.groups.with_key(KEY).with_state_machine(NoOp()).with_log_storage(FakeStore())
-    return stage.with_consensus_config(CONFIG).join()
+BONDING = DISKLESS | Settings(machine=NoOp, consensus=CONFIG)
 
 
 async def bonded(*groups: AnyGroup) -> None:
@@ -39,10 +35,10 @@ async def closed(link: Link) -> int:
         return error.code
 
 
-async def dial(world: World, target: FakeNode) -> tuple[FakeNode, Link]:
+async def dial(members: Members, target: Member) -> tuple[FakeNode, Link]:
     """Dial ``target`` from a new node, without a group handshake."""
-    outsider = await world.node()
-    return outsider, await outsider.dial(target.transport.address, target.peer, 1.0)
+    outsider = await members.world.node()
+    return outsider, await outsider.dial(target.addresses[0], target.peer, 1.0)
 
 
 def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> bytes:

@@ -2,73 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
-from typing import Any
+from typing import Any, Unpack
 
-import pytest_asyncio
-
-from mosaik import Network
-from mosaik.groups import ConsensusConfig, Group
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Ticket
-from mosaik.transport import MemoryHub
-from tests.replica.identity.validator import KIND, Validator
-from tests.support.fakes import KEY, fast
+from tests.replica.identity.validator import KIND
+from tests.support.fakes import FAST
+from tests.support.members import AnyGroup, Member, Members, Settings
 from tests.support.probes import view_of
 
-AnyGroup = Group[Any, Any, Any]
+DISCOVERING = Settings(memory_links=True, directory=None, storage="memory", consensus=FAST)
 
 
-class Nodes:
-    """Real networks with real discovery, over the memory transport."""
-
-    def __init__(self, stack: AsyncExitStack) -> None:
-        self.hub = MemoryHub()
-        self._stack = stack
-
-    async def start(self, *bootstrap: Network | str, ticket: bytes = b"", **more: Any) -> Network:
-        addresses = [each if isinstance(each, str) else each.addresses[0] for each in bootstrap]
-        more = {"identity": SecretKey.generate(), "transport": self.hub.bind, **more}
-        network = await self._stack.enter_async_context(
-            Network("test", bootstrap=addresses, **more)
-        )
-        if ticket:
-            network.discovery().add_ticket(Ticket(KIND, ticket))
-        return network
-
-    def join(
-        self,
-        network: Network,
-        config: ConsensusConfig | None = None,
-        *,
-        requires: bytes = b"",
-        store: Any = "memory",
-        machine: Any = None,
-    ) -> AnyGroup:
-        stage = network.groups().with_key(KEY).with_consensus_config(config or fast())
-        if requires:
-            stage = stage.require_ticket(Validator(requires))
-        group: AnyGroup = (
-            stage.with_state_machine(machine or Counter()).with_log_storage(store).join()
-        )
-        self._stack.push_async_callback(group.close)
-        return group
-
-    async def running(self, config: ConsensusConfig | None = None, **more: Any) -> AnyGroup:
-        """Start a one-node group and count to 7. Its node becomes `first`."""
-        self.first = await self.start(ticket=more.get("requires", b""))
-        group = self.join(self.first, config, **more)
-        await group.when().online()
-        await group.execute(Counter.Increment(7))
-        return group
+async def add_node(
+    members: Members, *bootstrap: Member | str, ticket: bytes = b"", **network: Any
+) -> Member:
+    """Add a member whose network dials only ``bootstrap``. It does not join the group yet."""
+    addresses = [each if isinstance(each, str) else each.addresses[0] for each in bootstrap]
+    network = {"identity": SecretKey.generate(), "bootstrap": addresses, **network}
+    member = await members.add(**DISCOVERING | Settings(network=network))
+    if ticket:
+        member.network.discovery().add_ticket(Ticket(KIND, ticket))
+    return member
 
 
-@pytest_asyncio.fixture
-async def nodes() -> AsyncIterator[Nodes]:
-    async with AsyncExitStack() as stack:
-        yield Nodes(stack)
+async def count_to_seven(
+    members: Members, ticket: bytes = b"", **settings: Unpack[Settings]
+) -> Member:
+    """Start a sole voter that knows no other node, and count to 7."""
+    member = await add_node(members, ticket=ticket)
+    await member.start(**settings)
+    await member.group.execute(Counter.Increment(7))
+    return member
 
 
 def has_log(group: AnyGroup) -> bool:

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from mosaik.groups import ConsensusConfig, GroupKey
-from mosaik.machines import Counter
-from tests.groups.counters import CounterGroup
 from tests.support.fakes import FakeNode, FakeStore
+from tests.support.members import AnyGroup, Members
 
 
-def join_many(
-    nodes: list[FakeNode], count: int, config: ConsensusConfig, first: int = 0
-) -> list[CounterGroup]:
-    """Join ``count`` groups, numbered from ``first``, on each of the nodes."""
-    return [
-        node.groups.with_key(GroupKey.from_secret(f"group {number} of many on the same nodes"))
-        .with_state_machine(Counter())
-        .with_log_storage(FakeStore())
-        .with_consensus_config(config)
-        .join()
+async def join_many(
+    members: Members, nodes: list[FakeNode], count: int, config: ConsensusConfig, first: int = 0
+) -> list[AnyGroup]:
+    """Join ``count`` groups, numbered from ``first``, on each of the nodes, in one turn of the loop."""
+    keys = [
+        GroupKey.from_secret(f"group {number} of many on the same nodes")
         for number in range(first, first + count)
+    ]
+    return [
+        (await members.join(host=node, key=key, storage=FakeStore, consensus=config)).group
+        for key in keys
         for node in nodes
     ]

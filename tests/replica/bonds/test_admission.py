@@ -6,14 +6,13 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
+from mosaik import ConsensusConfig
 from mosaik.errors import ConfigError
-from mosaik.groups import Bond, Group
+from mosaik.groups import Bond
 from mosaik.machines import NoOp
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
@@ -27,11 +26,14 @@ from mosaik.transport import CloseReason
 from tests.replica.bonds.bonding import bonded, closed, start
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.replica.bonds.fake_members import publish_fake_members
-from tests.support.fakes import KEY, FakeNode, FakeStore, World, fast
+from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.members import DISKLESS, AnyGroup, Member, Members, Settings
 from tests.support.probes import mesh_of
+from tests.tickets.steps import requiring
 from tests.waiting import leave_time, turns, until
 
 CONFIG = fast()
+MEMBER = DISKLESS | Settings(machine=NoOp, consensus=CONFIG)
 
 
 class Clock:
@@ -60,47 +62,27 @@ def validator() -> DatedValidator:
     return DatedValidator()
 
 
-#: The handles that the running test has opened.
-_handles: list[Group[Any, Any, Any]] = []
-
-
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    made = World()
-    yield made
-    await asyncio.gather(*(handle.close() for handle in _handles))
-    _handles.clear()
-    await made.close()
-
-
-def join(node: FakeNode, *validators: Any) -> Group[Any, Any, Any]:
-    stage = node.groups.with_key(KEY).with_state_machine(NoOp()).with_log_storage(FakeStore())
-    for each in validators:
-        stage = stage.require_ticket(each)
-    handle = stage.with_consensus_config(CONFIG).join()
-    _handles.append(handle)
-    return handle
-
-
-async def pair(world: World, validator: DatedValidator, ends: float) -> tuple[Any, Any, Bond]:
+async def pair(
+    members: Members, validator: DatedValidator, ends: float
+) -> tuple[Member, Member, Bond]:
     """Bond two nodes whose tickets expire at ``ends``. Return both and the first one's bond."""
-    nodes = [await world.node(), await world.node()]
-    groups: list[Any] = []
-    for node in nodes:
-        node.revise(tickets=(ticket(node, ends),))
-        groups.append(join(node, validator))
+    one, other = [await members.add(**MEMBER) for _ in range(2)]
+    for each in members:
+        each.node.revise(tickets=(ticket(each.node, ends),))
+        each.join(steps=requiring(validator))
     async with asyncio.timeout(5):
-        while groups[0].bonds().get(nodes[1].peer) is None:
-            await groups[0].bonds().changed()
-    bond = groups[0].bonds().get(nodes[1].peer)
+        while one.group.bonds().get(other.peer) is None:
+            await one.group.bonds().changed()
+    bond = one.group.bonds().get(other.peer)
     assert bond is not None
-    return (nodes[0], groups[0]), (nodes[1], groups[1]), bond
+    return one, other, bond
 
 
 async def test_peers_with_valid_tickets_bond_and_elect_leader(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    (_, one), (_, other), _ = await pair(world, validator, clock.now + 1000)
+    await pair(members, validator, clock.now + 1000)
+    one, other = members.groups
     async with asyncio.timeout(5), one, other:
         await one.when().online()
         assert await one.when().leader_elected() == await other.when().leader_elected()
@@ -109,13 +91,13 @@ async def test_peers_with_valid_tickets_bond_and_elect_leader(
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("presented", ["none", "another's", "expired", "of another class"])
 async def test_peer_without_valid_ticket_is_refused(
+    members: Members,
     presented: str,
-    world: World,
     validator: DatedValidator,
     clock: Clock,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    good, bad = await world.node(), await world.node()
+    good, bad = await members.world.node(), await members.world.node()
     good.revise(tickets=(ticket(good, clock.now + 1000),))
     bad.revise(
         tickets={
@@ -126,15 +108,14 @@ async def test_peer_without_valid_ticket_is_refused(
         }[presented]
     )
     caplog.set_level(logging.WARNING, "mosaik.groups")
-    async with join(good, validator) as group:
-        await group.when().online()
-        # The peer dials without checking any ticket itself, as a modified node could.
-        link = await bad.dial(good.transport.address, good.peer, 1.0)
-        config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
-        link.send(start(bad, link, group=config.group_id, proof=_proof(bad, good, link, config)))
-        assert await closed(link) == CloseReason.NOT_ALLOWED
-        assert group.bonds().is_empty
-        assert group.bonds().refused == {"NOT_ALLOWED": 1}
+    group = (await members.start(**MEMBER | Settings(host=good, steps=requiring(validator)))).group
+    # The peer dials without checking any ticket itself, as a modified node could.
+    link = await bad.dial(good.transport.address, good.peer, 1.0)
+    config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
+    link.send(start(bad, link, group=config.group_id, proof=_proof(bad, good, link, config)))
+    assert await closed(link) == CloseReason.NOT_ALLOWED
+    assert group.bonds().is_empty
+    assert group.bonds().refused == {"NOT_ALLOWED": 1}
     assert f"{bad.peer.short} may not bond" in caplog.text
 
 
@@ -155,29 +136,29 @@ async def ended(bond: Bond, within: float = 1.0) -> int:
 
 
 async def test_bond_ends_when_peer_removes_its_ticket(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    _, (node, _), bond = await pair(world, validator, clock.now + 1000)
-    node.revise(tickets=())
+    _, other, bond = await pair(members, validator, clock.now + 1000)
+    other.node.revise(tickets=())
     assert await ended(bond) == CloseReason.NOT_ALLOWED
     assert bond.peer().entry.tickets == ()
 
 
 async def test_bond_ends_when_peer_removes_ticket_and_group_from_its_entry(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
     """The new entry arrives only by gossip and no longer lists the group."""
-    _, (node, _), bond = await pair(world, validator, clock.now + 1000)
-    revised = node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
-    world.put(revised.sign(node.secret))
+    _, other, bond = await pair(members, validator, clock.now + 1000)
+    revised = other.node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
+    members.world.put(revised.sign(other.node.secret))
     assert await ended(bond) == CloseReason.NOT_ALLOWED
 
 
 async def test_bond_ends_promptly_when_ticket_expires(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
     started = asyncio.get_running_loop().time()
-    _, _, bond = await pair(world, validator, clock.now + 0.5)
+    _, _, bond = await pair(members, validator, clock.now + 0.5)
     clock.now += 0.5  # The ticket expires; the loop's timer must notice.
     assert await ended(bond, 2.0) == CloseReason.NOT_ALLOWED
     assert asyncio.get_running_loop().time() - started < 2.0
@@ -185,10 +166,10 @@ async def test_bond_ends_promptly_when_ticket_expires(
 
 @pytest.mark.slow
 async def test_bond_survives_when_ticket_is_renewed(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    (one, _), (node, _), bond = await pair(world, validator, clock.now + 0.4)
-    for each in (one, node):
+    one, other, bond = await pair(members, validator, clock.now + 0.4)
+    for each in (one.node, other.node):
         each.revise(tickets=(ticket(each, clock.now + 1000),))
     await until(lambda: bond.peer().entry.tickets[0].data.endswith(b"1001000.0"))
     clock.now += 0.5
@@ -197,12 +178,12 @@ async def test_bond_survives_when_ticket_is_renewed(
 
 
 async def test_peer_is_admitted_when_its_ticket_becomes_valid(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    nodes = [await world.node(), await world.node()]
+    nodes = [(await members.add(**MEMBER)).node for _ in range(2)]
     for node in nodes:
         node.revise(tickets=(ticket(node, clock.now + 1000, begins=clock.now + 0.3),))
-    groups = [join(node, validator) for node in nodes]
+    groups = [member.join(steps=requiring(validator)) for member in members]
     await asyncio.gather(*(group.when().online() for group in groups))
     assert all(group.bonds().is_empty for group in groups)
     clock.now += 0.3
@@ -212,32 +193,31 @@ async def test_peer_is_admitted_when_its_ticket_becomes_valid(
 
 
 async def test_bond_ends_when_key_rotation_revokes_ticket(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    _, (node, _), bond = await pair(world, validator, clock.now + 1000)
-    validator.rotate(*node.entry().entry.tickets)
+    _, other, bond = await pair(members, validator, clock.now + 1000)
+    validator.rotate(*other.node.entry().entry.tickets)
     assert await ended(bond) == CloseReason.NOT_ALLOWED
 
 
 async def test_bond_ended_for_missing_ticket_is_counted_once(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    (_, group), (node, _), bond = await pair(world, validator, clock.now + 1000)
-    node.revise(tickets=())
+    one, other, bond = await pair(members, validator, clock.now + 1000)
+    other.node.revise(tickets=())
     for _ in range(3):  # Before the link reports its end.
-        mesh_of(group).reconcile()
+        mesh_of(one.group).reconcile()
     assert await ended(bond) == CloseReason.NOT_ALLOWED
-    assert group.bonds().refused["NOT_ALLOWED"] == 1
+    assert one.group.bonds().refused["NOT_ALLOWED"] == 1
 
 
-async def test_join_of_running_group_with_other_issuer_keys_conflicts(world: World) -> None:
+async def test_join_of_running_group_with_other_issuer_keys_conflicts(members: Members) -> None:
     """Otherwise the second validator would be ignored, and the old keys would keep admitting peers."""
-    node, store = await world.node(), FakeStore()
+    member = await members.add(**MEMBER | Settings(consensus=ConsensusConfig()))
     old, new = (Es256SigningKey.random().verifying_key() for _ in range(2))
 
-    def join_with(*keys: VerifyingKey) -> Group[Any, Any, Any]:
-        stage = node.groups.with_key(KEY).with_state_machine(NoOp()).with_log_storage(store)
-        return stage.require_ticket(Jwt.key_set("ops", *keys)).join()
+    def join_with(*keys: VerifyingKey) -> AnyGroup:
+        return member.join(steps=requiring(Jwt.key_set("ops", *keys)))
 
     async with join_with(old, new):
         async with join_with(new, old):
@@ -248,21 +228,20 @@ async def test_join_of_running_group_with_other_issuer_keys_conflicts(world: Wor
 
 
 async def test_admission_uses_newest_known_entry_instead_of_presented_one(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    good, bad = await world.node(), await world.node()
+    good, bad = await members.world.node(), await members.world.node()
     good.revise(tickets=(ticket(good, clock.now + 1000),))
     bad.revise(tickets=(ticket(bad, clock.now + 1000),))
     old = bad.entry()
     bad.revise(tickets=())
-    async with join(good, validator) as group:
-        await group.when().online()
-        config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
-        link = await bad.dial(good.transport.address, good.peer, 1.0)
-        proof = _proof(bad, good, link, config)
-        link.send(start(bad, link, group=config.group_id, proof=proof, entry=old.raw))
-        assert await closed(link) == CloseReason.NOT_ALLOWED
-        assert group.bonds().is_empty
+    group = (await members.start(**MEMBER | Settings(host=good, steps=requiring(validator)))).group
+    config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
+    link = await bad.dial(good.transport.address, good.peer, 1.0)
+    proof = _proof(bad, good, link, config)
+    link.send(start(bad, link, group=config.group_id, proof=proof, entry=old.raw))
+    assert await closed(link) == CloseReason.NOT_ALLOWED
+    assert group.bonds().is_empty
 
 
 async def test_admission_caches_verdict_until_it_expires(
@@ -306,60 +285,56 @@ class SlowValidator(DatedValidator):
 
 @pytest.mark.slow
 async def test_ticket_checks_of_unverified_peers_are_serial_and_rate_limited(
-    world: World, clock: Clock
+    members: Members, clock: Clock
 ) -> None:
-    node, validator = await world.node(), SlowValidator()
+    node, validator = await members.world.node(), SlowValidator()
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
-    async with join(node, validator) as group:
-        await group.when().online()
-        counting = asyncio.create_task(validator.count_turns())
-        publish_fake_members(
-            world, 400, "memory:absent", group=config.group_id, tickets=(ticket(node, 9e9),)
-        )
-        began = time.monotonic()
-        await leave_time(0.5)
-        assert 0 < 0.002 * validator.calls < (time.monotonic() - began) / 5
-        validator.rotate()
-        assert max(validator.turns.values()) == 1
-        counting.cancel()
+    await members.start(**MEMBER | Settings(host=node, steps=requiring(validator)))
+    counting = asyncio.create_task(validator.count_turns())
+    publish_fake_members(
+        members.world, 400, "memory:absent", group=config.group_id, tickets=(ticket(node, 9e9),)
+    )
+    began = time.monotonic()
+    await leave_time(0.5)
+    assert 0 < 0.002 * validator.calls < (time.monotonic() - began) / 5
+    validator.rotate()
+    assert max(validator.turns.values()) == 1
+    counting.cancel()
 
 
 @pytest.mark.slow
 async def test_ticket_checks_of_incoming_peers_are_serial_and_rate_limited(
-    world: World, clock: Clock
+    members: Members, clock: Clock
 ) -> None:
     """A key from `GroupKey.from_validator` is public, so its holders must not stall the loop."""
-    node, validator = await world.node(), SlowValidator()
-    many = [await world.node() for _ in range(20)]
+    node, validator = await members.world.node(), SlowValidator()
+    many = [await members.world.node() for _ in range(20)]
     for each in many:
         each.revise(tickets=(ticket(each, clock.now - 1),))
-    async with join(node, validator) as group:
-        await group.when().online()
-        config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
-        links = [await each.dial(node.transport.address, node.peer, 1.0) for each in many]
-        counting = asyncio.create_task(validator.count_turns())
-        began = time.monotonic()
-        for each, link in zip(many, links, strict=True):
-            proof = _proof(each, node, link, config)
-            link.send(start(each, link, group=config.group_id, proof=proof))
-        assert {await closed(link) for link in links} == {CloseReason.NOT_ALLOWED}
-        assert validator.calls == len(many)
-        assert max(validator.turns.values()) == 1
-        assert time.monotonic() - began > 5 * 0.002 * len(many), (
-            "the checks left time for other work"
-        )
-        assert group.bonds().refused == {"NOT_ALLOWED": len(many)}
-        counting.cancel()
+    group = (await members.start(**MEMBER | Settings(host=node, steps=requiring(validator)))).group
+    config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
+    links = [await each.dial(node.transport.address, node.peer, 1.0) for each in many]
+    counting = asyncio.create_task(validator.count_turns())
+    began = time.monotonic()
+    for each, link in zip(many, links, strict=True):
+        proof = _proof(each, node, link, config)
+        link.send(start(each, link, group=config.group_id, proof=proof))
+    assert {await closed(link) for link in links} == {CloseReason.NOT_ALLOWED}
+    assert validator.calls == len(many)
+    assert max(validator.turns.values()) == 1
+    assert time.monotonic() - began > 5 * 0.002 * len(many), "the checks left time for other work"
+    assert group.bonds().refused == {"NOT_ALLOWED": len(many)}
+    counting.cancel()
 
 
 @pytest.mark.slow
 async def test_members_are_rechecked_one_per_turn_after_key_rotation(
-    world: World, clock: Clock
+    members: Members, clock: Clock
 ) -> None:
-    nodes, validator = [await world.node() for _ in range(5)], SlowValidator()
+    nodes, validator = [(await members.add(**MEMBER)).node for _ in range(5)], SlowValidator()
     for node in nodes:
         node.revise(tickets=(ticket(node, clock.now + 1000),))
-    groups = [join(node, validator) for node in nodes]
+    groups = [member.join(steps=requiring(validator)) for member in members]
     await bonded(*groups)
     watchers, validator.watchers = validator.watchers, validator.watchers[:1]
     counting = asyncio.create_task(validator.count_turns())
@@ -377,7 +352,7 @@ async def test_members_are_rechecked_one_per_turn_after_key_rotation(
 
 
 async def test_planted_bug_checking_only_listed_members_keeps_revoked_bond(
-    world: World, validator: DatedValidator, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    members: Members, validator: DatedValidator, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This shows that the test for an entry without the group can fail."""
 
@@ -387,10 +362,10 @@ async def test_planted_bug_checking_only_listed_members_keeps_revoked_bond(
             if bond is not None and bond.update(entry) and not mesh._admission.allows(entry):
                 mesh._refuse(bond)
 
-    _, (node, _), bond = await pair(world, validator, clock.now + 1000)
+    _, other, bond = await pair(members, validator, clock.now + 1000)
     monkeypatch.setattr(Mesh, "reconcile", reconcile_members_only)
-    revised = node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
-    world.put(revised.sign(node.secret))
+    revised = other.node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
+    members.world.put(revised.sign(other.node.secret))
     with pytest.raises(TimeoutError):
         await ended(bond, 0.5)
 

@@ -23,16 +23,17 @@ from mosaik.replica.identity.key import KeyRing
 from mosaik.tickets import Ticket
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.dial_errors import combine_errors
-from tests.replica.bonds.discovering import AnyGroup, Nodes, has_log, nodes
+from tests.replica.bonds.discovering import add_node, count_to_seven, has_log
 from tests.replica.identity.validator import KIND, Validator
 from tests.support.fakes import KEY, FakeStore, fast
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import discovery_of, view_of
+from tests.tickets.steps import requiring
 from tests.waiting import leave_time, until
-
-__all__ = ["nodes"]
 
 #: Several times the bootstrap delay of `fast`.
 LONG_ENOUGH = 0.4
+REQUIRE_TICKET = requiring(Validator(b"v"))
 
 
 async def refusal(group: AnyGroup) -> GroupMismatch:
@@ -46,10 +47,12 @@ async def refusal(group: AnyGroup) -> GroupMismatch:
 
 
 async def test_node_with_other_local_settings_joins_and_logs_each_difference_once(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await nodes.running(fast(max_voters=1, on_state_loss="reset", dead_voter_timeout=9))
-    late = nodes.join(await nodes.start(nodes.first), fast(bootstrap_expect=3))
+    first = await count_to_seven(
+        members, consensus=fast(max_voters=1, on_state_loss="reset", dead_voter_timeout=9)
+    )
+    late = (await add_node(members, first)).join(consensus=fast(bootstrap_expect=3))
     await late.when().online()
     assert (await late.execute(Counter.Increment(1))).result == 8
     assert caplog.text.count("max_voters is 5 on this node and 1 in the group's log") == 1
@@ -58,13 +61,16 @@ async def test_node_with_other_local_settings_joins_and_logs_each_difference_onc
 
 @pytest.mark.slow
 async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    first = await nodes.start()
-    groups = [nodes.join(first, fast(bootstrap_expect=3)), nodes.join(await nodes.start(first))]
+    first = await add_node(members)
+    groups = [
+        first.join(consensus=fast(bootstrap_expect=3)),
+        (await add_node(members, first)).join(),
+    ]
     await until(lambda: "2 of the 3 nodes that a peer's bootstrap_expect" in caplog.text)
     assert not any(map(has_log, groups))
-    groups.append(nodes.join(await nodes.start(first)))
+    groups.append((await add_node(members, first)).join())
     await asyncio.gather(*(group.when().voter() for group in groups))
 
 
@@ -74,102 +80,106 @@ async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("expect", [None, 1])
 async def test_other_parameters_fail_join_and_running_node_logs_once(
-    nodes: Nodes, expect: int | None, caplog: pytest.LogCaptureFixture
+    members: Members, expect: int | None, caplog: pytest.LogCaptureFixture
 ) -> None:
-    running = await nodes.running()
+    first = await count_to_seven(members)
     # Without a delay, the bootstrap would come before the first dial is answered.
     other = fast(bootstrap_delay=0, max_missed_heartbeats=3, bootstrap_expect=expect)
     for _ in range(2):
-        error = await refusal(nodes.join(await nodes.start(nodes.first), other))
-        assert error.peer == nodes.first.peer
+        error = await refusal((await add_node(members, first)).join(consensus=other))
+        assert error.peer == first.peer
         assert error.differences == {
             "max_missed_heartbeats": ("3", "10"),
             "bootstrap_delay": ("0.0 s", "0.1 s"),
         }
         assert "max_missed_heartbeats is 3 here and 10 there" in str(error)
-    assert (await running.execute(Counter.Increment(1))).result == 8
+    assert (await first.group.execute(Counter.Increment(1))).result == 8
     assert caplog.text.count("max_missed_heartbeats is 10 here and 3 there") == 1
 
 
-async def test_explicit_bootstrap_expect_still_waits_for_first_dial(nodes: Nodes) -> None:
-    await nodes.running()
+async def test_explicit_bootstrap_expect_still_waits_for_first_dial(members: Members) -> None:
+    first = await count_to_seven(members)
     secret = SecretKey.generate()
-    nodes.hub.separate(secret.peer, nodes.first.peer)
-    network = await nodes.start(nodes.first, identity=secret)
-    late = nodes.join(network, fast(query_timeout=5, bootstrap_expect=1))
+    members.world.hub.separate(secret.peer, first.peer)
+    member = await add_node(members, first, identity=secret)
+    late = member.join(consensus=fast(query_timeout=5, bootstrap_expect=1))
     await leave_time(LONG_ENOUGH)
-    nodes.hub.heal()
+    members.world.hub.heal()
     await refusal(late)
 
 
 @pytest.mark.slow
-async def test_mismatch_does_not_fail_node_whose_own_group_is_slow_to_answer(nodes: Nodes) -> None:
-    await nodes.running()
-    home, secret = nodes.first, SecretKey.generate()
-    await nodes.running(fast(query_timeout=5))
-    await nodes.first.discovery().dial(home.addresses[0])
-    await until(lambda: home.peer in nodes.first.discovery().catalog())
-    nodes.hub.separate(secret.peer, home.peer)
-    late = nodes.join(await nodes.start(nodes.first, identity=secret))
+async def test_mismatch_does_not_fail_node_whose_own_group_is_slow_to_answer(
+    members: Members,
+) -> None:
+    home, secret = await count_to_seven(members), SecretKey.generate()
+    first = await count_to_seven(members, consensus=fast(query_timeout=5))
+    await first.network.discovery().dial(home.addresses[0])
+    await until(lambda: home.peer in first.network.discovery().catalog())
+    members.world.hub.separate(secret.peer, home.peer)
+    late = (await add_node(members, first, identity=secret)).join()
     await leave_time(LONG_ENOUGH)
-    nodes.hub.heal()
+    members.world.hub.heal()
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
-async def test_two_nodes_without_log_and_other_parameters_both_fail(nodes: Nodes) -> None:
-    first = await nodes.start()
-    one = nodes.join(first, fast(bootstrap_expect=2))
-    two = nodes.join(await nodes.start(first), fast(query_timeout=5))
+async def test_two_nodes_without_log_and_other_parameters_both_fail(members: Members) -> None:
+    first = await add_node(members)
+    one = first.join(consensus=fast(bootstrap_expect=2))
+    two = (await add_node(members, first)).join(consensus=fast(query_timeout=5))
     assert (await refusal(one)).differences == {"query_timeout": ("1.0 s", "5.0 s")}
     assert (await refusal(two)).differences == {"query_timeout": ("5.0 s", "1.0 s")}
 
 
 async def test_nodes_with_logs_keep_running_and_new_node_joins_its_own_group(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    ours = await nodes.running()
-    home = nodes.first
-    theirs = await nodes.running(fast(query_timeout=5))
-    late = nodes.join(await nodes.start(nodes.first, home))
+    ours = await count_to_seven(members)
+    theirs = await count_to_seven(members, consensus=fast(query_timeout=5))
+    late = (await add_node(members, theirs, ours)).join()
     await late.when().online()
     await until(lambda: "query_timeout is 5.0 s here" in caplog.text)
     assert (await late.execute(Counter.Increment(1))).result == 8
-    assert (await ours.execute(Counter.Increment(1))).result == 9
-    assert (await theirs.execute(Counter.Increment(1))).result == 8
+    assert (await ours.group.execute(Counter.Increment(1))).result == 9
+    assert (await theirs.group.execute(Counter.Increment(1))).result == 8
 
 
-async def test_other_validator_is_named_when_both_hold_the_tickets(nodes: Nodes) -> None:
-    await nodes.running(requires=b"v")
-    error = await refusal(nodes.join(await nodes.start(nodes.first, ticket=b"v")))
+async def test_other_validator_is_named_when_both_hold_the_tickets(members: Members) -> None:
+    first = await count_to_seven(members, ticket=b"v", steps=REQUIRE_TICKET)
+    error = await refusal((await add_node(members, first, ticket=b"v")).join())
     assert error.differences == {"ticket.0": ("not set", Validator(b"v").signature.hex())}
 
 
-async def test_node_without_required_ticket_fails_and_learns_no_components(nodes: Nodes) -> None:
-    await nodes.running(fast(query_timeout=5), requires=b"v")
-    error = await refusal(nodes.join(await nodes.start(nodes.first)))
+async def test_node_without_required_ticket_fails_and_learns_no_components(
+    members: Members,
+) -> None:
+    first = await count_to_seven(
+        members, consensus=fast(query_timeout=5), ticket=b"v", steps=REQUIRE_TICKET
+    )
+    error = await refusal((await add_node(members, first)).join())
     assert error.differences == {}
     assert "requires a ticket" in str(error)
 
 
-async def test_key_holder_without_required_ticket_cannot_stop_bootstrap(nodes: Nodes) -> None:
-    await nodes.running()
-    guarded = nodes.join(await nodes.start(nodes.first, ticket=b"v"), requires=b"v")
+async def test_key_holder_without_required_ticket_cannot_stop_bootstrap(members: Members) -> None:
+    first = await count_to_seven(members)
+    guarded = (await add_node(members, first, ticket=b"v")).join(steps=REQUIRE_TICKET)
     await guarded.when().online()
     assert (await guarded.execute(Counter.Increment(1))).result == 1
 
 
-async def test_same_key_with_other_machine_bootstraps_independently(nodes: Nodes) -> None:
-    await nodes.running()
-    other = nodes.join(await nodes.start(nodes.first), fast(query_timeout=5), machine=NoOp())
+async def test_same_key_with_other_machine_bootstraps_independently(members: Members) -> None:
+    first = await count_to_seven(members)
+    other = (await add_node(members, first)).join(consensus=fast(query_timeout=5), machine=NoOp())
     await other.when().online()
 
 
-async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: Nodes) -> None:
+async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(members: Members) -> None:
     """The peer lists a group of the family, and replies with the components of a real one."""
     ours = GroupConfig(KEY, fast(), Counter().signature())
     claimed = GroupConfig(KEY, fast(query_timeout=5), Counter().signature())
-    outsider = await nodes.start()
+    outsider = (await add_node(members)).network
     dialled: list[Link] = []
 
     def answer(link: Link) -> None:
@@ -178,13 +188,13 @@ async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: 
 
     outsider.register(PROTOCOL, answer)
     discovery_of(outsider).add_groups(claimed.group_id)
-    network = await nodes.start(outsider)
-    await nodes.join(network).when().online()
+    member = await add_node(members, outsider.addresses[0])
+    await member.start()
     assert b"heartbeat" not in await dialled[0].receive(5)
     with pytest.raises(LinkClosed):
         await dialled[0].receive(5)
 
-    link = await outsider.transport.dial(network.addresses[0], PROTOCOL)
+    link = await outsider.transport.dial(member.addresses[0], PROTOCOL)
     claimed.keys = KeyRing(GroupKey.generate())
     handshake = Handshake(claimed, outsider.peer, outsider.network_id, ours.group_id)
     handshake.start(link, outsider.discovery().catalog().local())
@@ -195,7 +205,7 @@ async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: 
 
 @pytest.mark.usefixtures("short_claim_timeout")
 async def test_slow_comparison_with_bootstrap_node_is_awaited(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     async def slowly(*arguments: Any, **more: Any) -> None:
         await leave_time(LONG_ENOUGH)
@@ -203,8 +213,8 @@ async def test_slow_comparison_with_bootstrap_node_is_awaited(
 
     answer = Comparisons.answer
     monkeypatch.setattr(Comparisons, "answer", slowly)
-    await nodes.running()
-    await refusal(nodes.join(await nodes.start(nodes.first), fast(query_timeout=5)))
+    first = await count_to_seven(members)
+    await refusal((await add_node(members, first)).join(consensus=fast(query_timeout=5)))
 
 
 # -- peers that list the group ----------------------------------------------------------------------
@@ -212,14 +222,15 @@ async def test_slow_comparison_with_bootstrap_node_is_awaited(
 
 @pytest.mark.slow
 async def test_new_node_waits_for_peer_that_is_opening_its_store(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, opened = FakeStore(), threading.Event()
-    await (await nodes.running(store=store)).close()
+    first = await count_to_seven(members, storage=store)
+    await first.group.close()
     log = store.log
     monkeypatch.setattr(store, "log", lambda *arguments: opened.wait(20) and log(*arguments))  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # passed on as they are
-    nodes.join(nodes.first, store=store)
-    late = nodes.join(await nodes.start(nodes.first))
+    first.join()
+    late = (await add_node(members, first)).join()
     await leave_time(LONG_ENOUGH)
     bootstrapped = has_log(late)
     opened.set()
@@ -229,16 +240,16 @@ async def test_new_node_waits_for_peer_that_is_opening_its_store(
 
 
 @pytest.mark.slow
-async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) -> None:
-    await nodes.running()
-    relay = await nodes.start(nodes.first)
-    await until(lambda: nodes.first.peer in relay.discovery().catalog())
+async def test_new_node_waits_for_unreachable_member_in_catalog(members: Members) -> None:
+    first = await count_to_seven(members)
+    relay = await add_node(members, first)
+    await until(lambda: first.peer in relay.network.discovery().catalog())
     secret = SecretKey.generate()
-    nodes.hub.separate(secret.peer, nodes.first.peer)
-    late = nodes.join(await nodes.start(relay, identity=secret))
+    members.world.hub.separate(secret.peer, first.peer)
+    late = (await add_node(members, relay, identity=secret)).join()
     await leave_time(LONG_ENOUGH)
     assert not has_log(late)
-    nodes.hub.heal()
+    members.world.hub.heal()
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
@@ -246,14 +257,14 @@ async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) ->
 @pytest.mark.slow
 @pytest.mark.usefixtures("short_claim_timeout")
 async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
-    await nodes.running(requires=b"v")
-    network = await nodes.start(nodes.first)
-    late = nodes.join(network, requires=b"v")
+    first = await count_to_seven(members, ticket=b"v", steps=REQUIRE_TICKET)
+    member = await add_node(members, first)
+    late = member.join(steps=REQUIRE_TICKET)
     await until(lambda: "this node has a valid ticket" in caplog.text or has_log(late))
     assert not has_log(late)
-    network.discovery().add_ticket(Ticket(KIND, b"v"))
+    member.network.discovery().add_ticket(Ticket(KIND, b"v"))
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
@@ -261,31 +272,31 @@ async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
 @pytest.mark.slow
 @pytest.mark.usefixtures("short_claim_timeout")
 async def test_node_without_ticket_waits_for_members_behind_a_relay(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
-    await nodes.running(requires=b"v")
-    relay = await nodes.start(nodes.first)
-    await until(lambda: nodes.first.peer in relay.discovery().catalog())
-    network = await nodes.start(relay)
-    late = nodes.join(network, requires=b"v")
+    first = await count_to_seven(members, ticket=b"v", steps=REQUIRE_TICKET)
+    relay = await add_node(members, first)
+    await until(lambda: first.peer in relay.network.discovery().catalog())
+    member = await add_node(members, relay)
+    late = member.join(steps=REQUIRE_TICKET)
     await until(lambda: "this node has a valid ticket" in caplog.text or has_log(late))
     assert not has_log(late)
-    network.discovery().add_ticket(Ticket(KIND, b"v"))
+    member.network.discovery().add_ticket(Ticket(KIND, b"v"))
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 @pytest.mark.usefixtures("short_claim_timeout")
 async def test_node_that_stops_waiting_for_unreachable_member_warns(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
-    await nodes.running()
-    relay = await nodes.start(nodes.first)
-    await until(lambda: nodes.first.peer in relay.discovery().catalog())
+    first = await count_to_seven(members)
+    relay = await add_node(members, first)
+    await until(lambda: first.peer in relay.network.discovery().catalog())
     secret = SecretKey.generate()
-    nodes.hub.separate(secret.peer, nodes.first.peer)
-    await nodes.join(await nodes.start(relay, identity=secret)).when().online()
-    assert caplog.text.count(f"no handshake with {nodes.first.peer.short}") == 1
+    members.world.hub.separate(secret.peer, first.peer)
+    await (await add_node(members, relay, identity=secret)).start()
+    assert caplog.text.count(f"no handshake with {first.peer.short}") == 1
 
 
 # -- bootstrap addresses ----------------------------------------------------------------------------
@@ -293,17 +304,17 @@ async def test_node_that_stops_waiting_for_unreachable_member_warns(
 
 @pytest.mark.slow
 async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
-    nodes: Nodes, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await nodes.running()
-    address = nodes.first.addresses[0]
-    listener = nodes.hub.listening.pop(address)
-    late = nodes.join(await nodes.start(address))
+    first = await count_to_seven(members)
+    address = first.addresses[0]
+    listener = members.world.hub.listening.pop(address)
+    late = (await add_node(members, address)).join()
     await leave_time(LONG_ENOUGH)
     await until(lambda: "waiting for an answer" in caplog.text or has_log(late))
     assert not has_log(late)
     assert caplog.text.count(f"waiting for an answer from a bootstrap address ({address})") == 1
-    nodes.hub.listening[address] = listener
+    members.world.hub.listening[address] = listener
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
@@ -311,35 +322,38 @@ async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
 @pytest.mark.slow
 @pytest.mark.parametrize("links_stay_open", [False, True])
 async def test_empty_node_at_the_only_bootstrap_address_is_found_before_it_bootstraps(
-    nodes: Nodes, links_stay_open: bool
+    members: Members, links_stay_open: bool
 ) -> None:
     config = fast(bootstrap_delay=3, max_voters=1)
-    seed = await nodes.start()
+    seed = await add_node(members)
     address = seed.addresses[0]
     # The general backoff is as long as after a long absence.
     slow = DiscoveryConfig(initial_backoff=15)
-    group = nodes.join(await nodes.start(seed, discovery=slow), config)
+    group = (await add_node(members, seed, discovery=slow)).join(consensus=config)
     await group.when().online()
     await group.execute(Counter.Increment(7))
-    await nodes.join(seed, config).when().online()
+    await seed.start(consensus=config)
     if links_stay_open:
-        nodes.hub.isolate(seed.peer)
-        del nodes.hub.listening[address]
+        members.world.hub.isolate(seed.peer)
+        del members.world.hub.listening[address]
     else:
-        await seed.close()
+        await seed.network.close()
     await leave_time(25)
-    empty = await nodes.start()
-    nodes.hub.listening[address] = nodes.hub.listening[empty.addresses[0]]
-    late = nodes.join(empty, config)
+    empty = await add_node(members)
+    members.world.hub.listening[address] = members.world.hub.listening[empty.addresses[0]]
+    late = empty.join(consensus=config)
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
 @pytest.mark.parametrize("source", ["code", "environment"])
-async def test_explicit_bootstrap_expect_of_one_bootstraps_alone(nodes: Nodes, source: str) -> None:
+async def test_explicit_bootstrap_expect_of_one_bootstraps_alone(
+    members: Members, source: str
+) -> None:
+    """It joins by itself, because the harness always replaces the node's parameters."""
     environ = {"MOSAIK_CONSENSUS__BOOTSTRAP_EXPECT": "1", "MOSAIK_CONSENSUS__BOOTSTRAP_DELAY": "0"}
-    network = await nodes.start("nowhere", config=Config.load(environ=environ))
-    stage = network.groups().with_key(KEY)
+    member = await add_node(members, "nowhere", config=Config.load(environ=environ))
+    stage = member.network.groups().with_key(KEY)
     if source == "code":
         stage = stage.with_consensus_config(fast(bootstrap_expect=1).deprioritize_leadership())
     async with stage.join() as group:
@@ -351,14 +365,14 @@ async def test_explicit_bootstrap_expect_of_one_bootstraps_alone(nodes: Nodes, s
     [(None, [], True), (None, ["nowhere"], False), (1, [], False), (1, ["nowhere"], True)],
 )
 async def test_durable_node_warns_only_if_it_may_bootstrap_alone_by_mistake(
-    nodes: Nodes,
+    members: Members,
     caplog: pytest.LogCaptureFixture,
     expect: int | None,
     bootstrap: list[str],
     warns: bool,
 ) -> None:
     config = fast(bootstrap_expect=expect)
-    group = nodes.join(await nodes.start(*bootstrap), config, store=FakeStore())
+    group = (await add_node(members, *bootstrap)).join(consensus=config, storage=FakeStore())
     await until(lambda: view_of(group) is not None)
     assert ("bootstrap_expect is 1" in caplog.text) == warns
 
@@ -369,11 +383,11 @@ def test_copied_config_keeps_bootstrap_expect_unset() -> None:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
-async def test_own_address_alone_does_not_count_as_other_node(nodes: Nodes, host: str) -> None:
+async def test_own_address_alone_does_not_count_as_other_node(members: Members, host: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
-    network = await nodes.start(f"{host}:{port}", listen=f"127.0.0.1:{port}", transport=None)
-    await nodes.join(network).when().online()
+    member = await add_node(members, f"{host}:{port}", listen=f"127.0.0.1:{port}", transport=None)
+    await member.start()
 
 
 @pytest.mark.parametrize(("other", "own"), [("[::1]:1", True), ("10.0.0.2:1", False)])

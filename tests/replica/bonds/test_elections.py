@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from tests.replica.bonds.many_groups import join_many
-from tests.support.fakes import World, fast
+from tests.support.fakes import fast
+from tests.support.members import Members
 from tests.support.probes import driver_of, mesh_of, replica_of
 from tests.waiting import leave_time, until
 
@@ -19,9 +20,9 @@ def drop(bond: object, message: object) -> None:
 
 
 async def test_voter_without_turn_votes_but_does_not_campaign(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    groups = join_many([await world.node() for _ in range(3)], 1, CONFIG)
+    groups = await join_many(members, [await members.world.node() for _ in range(3)], 1, CONFIG)
     await asyncio.gather(*(each.when().online() for each in groups))
     await until(lambda: any(each.is_leader for each in groups), 20)
     leader, chosen, other = sorted(groups, key=lambda each: not each.is_leader)
@@ -44,5 +45,4 @@ async def test_voter_without_turn_votes_but_does_not_campaign(
     queue._admit()
     await until(lambda: chosen.is_leader and other.leader is not None, 20)
     assert not driver_of(other)._quiescence.is_waiting
-    await until(lambda: not replica_of(queue), 20)
-    await asyncio.gather(*(each.close() for each in groups))
+    await until(lambda: not queue._running, 20)

@@ -14,8 +14,9 @@ from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.transport.contract import CloseReason, Link
-from tests.replica.bonds.bonding import GROUP, AnyGroup, closed, dial, handshake_reply, join
-from tests.support.fakes import KEY, FakeNode, World
+from tests.replica.bonds.bonding import BONDING, GROUP, closed, dial, handshake_reply
+from tests.support.fakes import KEY, FakeNode
+from tests.support.members import AnyGroup, Members
 
 
 class FakeAcceptor:
@@ -42,25 +43,26 @@ class FakeAcceptor:
             self.code.set_result(code)
 
 
-async def outcome(world: World, answer: Callable[[FakeNode, Link], bytes]) -> tuple[int, AnyGroup]:
-    honest, impostor = await world.node(), await world.node()
+async def outcome(
+    members: Members, answer: Callable[[FakeNode, Link], bytes]
+) -> tuple[int, AnyGroup]:
+    honest, impostor = await members.add(**BONDING), await members.world.node()
     acceptor = FakeAcceptor(impostor, answer)
-    group = join(honest)
+    group = honest.join()
     return await asyncio.wait_for(acceptor.code, 5), group
 
 
-async def test_acceptor_without_key_is_refused(world: World) -> None:
+async def test_acceptor_without_key_is_refused(members: Members) -> None:
     outsider = GroupKey.generate()
     code, group = await outcome(
-        world, lambda node, link: handshake_reply(node, link, outsider, node)
+        members, lambda node, link: handshake_reply(node, link, outsider, node)
     )
     assert code == CloseReason.INVALID_PROOF
     assert group.bonds().is_empty
-    await group.close()
 
 
 async def test_no_signature_is_checked_for_acceptor_without_key(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A peer without the key must not be able to cause expensive work."""
     decoded: list[bytes] = []
@@ -75,55 +77,49 @@ async def test_no_signature_is_checked_for_acceptor_without_key(
     def unproven(node: FakeNode, link: Link) -> bytes:
         return end_codec.encode(HandshakeEnd(bytes(32), node.entry().raw, SUPPORTED))
 
-    code, group = await outcome(world, unproven)
+    code, _ = await outcome(members, unproven)
     assert code == CloseReason.INVALID_PROOF
     assert decoded == []
-    await group.close()
 
 
-async def test_acceptor_with_entry_of_another_peer_is_refused(world: World) -> None:
-    third = await world.node()
-    code, group = await outcome(world, lambda node, link: handshake_reply(node, link, KEY, third))
+async def test_acceptor_with_entry_of_another_peer_is_refused(members: Members) -> None:
+    third = await members.world.node()
+    code, group = await outcome(members, lambda node, link: handshake_reply(node, link, KEY, third))
     assert code == CloseReason.INVALID_HANDSHAKE
     assert group.bonds().is_empty
-    await group.close()
 
 
 async def test_planted_bug_without_proof_check_admits_acceptor_without_key(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def accept_all(*args: Any, **more: Any) -> None:
         """Check nothing."""
 
     monkeypatch.setattr(Handshake, "check", accept_all)
-    honest, impostor = await world.node(), await world.node()
+    honest, impostor = await members.add(**BONDING), await members.world.node()
     FakeAcceptor(
         impostor, lambda node, link: handshake_reply(node, link, GroupKey.generate(), node)
     )
-    async with join(honest) as group:
-        while not group.bonds().contains_peer(impostor.peer):
-            await group.bonds().changed()
+    group = honest.join()
+    while not group.bonds().contains_peer(impostor.peer):
+        await group.bonds().changed()
 
 
-async def test_stalled_handshakes_of_one_peer_do_not_block_others(world: World) -> None:
+async def test_stalled_handshakes_of_one_peer_do_not_block_others(members: Members) -> None:
     """A peer's new links evict only its own oldest half-open links."""
-    node, other = await world.node(), await world.node()
-    async with join(node) as group:
-        await group.when().online()
-        outsider = await world.node()
-        links = [await outsider.dial(node.transport.address, node.peer, 1.0) for _ in range(300)]
-        assert await closed(links[0]) == CloseReason.TOO_MANY
-        assert not links[-1].closed
-        async with join(other) as second:
-            while second.bonds().is_empty:
-                await second.bonds().changed()
+    member = await members.start(**BONDING)
+    outsider = await members.world.node()
+    links = [await outsider.dial(member.addresses[0], member.peer, 1.0) for _ in range(300)]
+    assert await closed(links[0]) == CloseReason.TOO_MANY
+    assert not links[-1].closed
+    second = (await members.join(**BONDING)).group
+    while second.bonds().is_empty:
+        await second.bonds().changed()
 
 
 @pytest.mark.slow
-async def test_oldest_half_open_link_is_closed_at_total_limit(world: World) -> None:
-    node = await world.node()
-    async with join(node) as group:
-        await group.when().online()
-        links = [link for _ in range(260) for link in [(await dial(world, node))[1]]]
-        assert await closed(links[0]) == CloseReason.TOO_MANY
-        assert not links[-1].closed
+async def test_oldest_half_open_link_is_closed_at_total_limit(members: Members) -> None:
+    member = await members.start(**BONDING)
+    links = [link for _ in range(260) for link in [(await dial(members, member))[1]]]
+    assert await closed(links[0]) == CloseReason.TOO_MANY
+    assert not links[-1].closed

@@ -14,8 +14,9 @@ from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, RepairRequest, bon
 from mosaik.replica.driver import Driver
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import HEADER, WHOLE
-from tests.replica.bonds.bonding import GROUP, handshake_reply, join, start
-from tests.support.fakes import KEY, FakeNode, World
+from tests.replica.bonds.bonding import BONDING, GROUP, handshake_reply, start
+from tests.support.fakes import KEY, FakeNode
+from tests.support.members import Members, Settings
 from tests.support.probes import mesh_of
 from tests.waiting import until
 
@@ -48,25 +49,25 @@ def agree(node: FakeNode, link: Link) -> None:
 
 
 @pytest.mark.slow
-async def test_peer_is_redialled_when_bond_ends_in_turn_of_its_handshake(
-    world: World,
-) -> None:
-    node, other = await world.node(), await world.node()
+async def test_peer_is_redialled_when_bond_ends_in_turn_of_its_handshake(members: Members) -> None:
+    member, other = await members.add(**BONDING), await members.world.node()
 
     def leave(link: Link) -> None:
         agree(other, link)
         link.close(CloseReason.TIMEOUT, "planted by the test")
 
     dialled = serve_handshakes(other, leave)
-    async with join(node):
-        await until(lambda: len(dialled) > 3)
+    member.join()
+    await until(lambda: len(dialled) > 3)
 
 
 async def test_message_on_replaced_bond_is_dropped(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both sides dial. A reply, a message, that link's end and the other handshake arrive together."""
-    other, node = sorted([await world.node(), await world.node()], key=lambda each: each.peer)
+    other, node = sorted(
+        [await members.world.node(), await members.world.node()], key=lambda each: each.peer
+    )
     formed, messages = list[Bond](), list[BondEvent]()
     on_bonded, on_message = Driver.on_bonded, Driver.on_message
 
@@ -90,24 +91,22 @@ async def test_message_on_replaced_bond_is_dropped(
             link.close(CloseReason.TIMEOUT, "planted by the test")
             links[0].send(start(other, links.pop()))
 
-    async with join(node) as group:
-        await group.when().online()
-        links.append(await other.dial(node.transport.address, node.peer, 1.0))
-        serve_handshakes(other, cross)
-        await until(lambda: len(formed) > 1)
-        await asyncio.sleep(0)  # Let the loop deliver the rest of that read.
-        assert RepairRequest(77) not in messages
+    await members.start(**BONDING | Settings(host=node))
+    links.append(await other.dial(node.transport.address, node.peer, 1.0))
+    serve_handshakes(other, cross)
+    await until(lambda: len(formed) > 1)
+    await asyncio.sleep(0)  # Let the loop deliver the rest of that read.
+    assert RepairRequest(77) not in messages
 
 
-async def test_stopped_mesh_forms_no_bond(world: World) -> None:
+async def test_stopped_mesh_forms_no_bond(members: Members) -> None:
     """The handshake completes one turn before the search is cancelled."""
-    node, other = await world.node(), await world.node()
+    member, other = await members.add(**BONDING), await members.world.node()
     other._handlers[PROTOCOL] = lambda _: None
-    group = join(node)
-    await group.when().online()
+    group = await member.start()
     mesh = mesh_of(group)
     await group.close()
-    link = await node.dial(other.transport.address, other.peer, 1.0)
+    link = await member.node.dial(other.transport.address, other.peer, 1.0)
     mesh._form_bond(link, other.entry(), 3, HandshakeEnd(bytes(32), b"", SUPPORTED))
     assert link.closed
     assert not list(mesh.bonds)

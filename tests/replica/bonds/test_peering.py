@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -14,81 +13,73 @@ from mosaik.replica.bonds import peering
 from mosaik.replica.bonds.mesh import Mesh
 from mosaik.replica.bonds.wire import Goodbye, bond_codec
 from mosaik.transport import CloseReason
-from tests.groups.counters import CounterGroup
-from tests.replica.bonds.bonding import GROUP, closed, join, start
+from tests.replica.bonds.bonding import BONDING, GROUP, closed, start
 from tests.replica.bonds.many_groups import join_many
-from tests.support.fakes import FakeNode, World, fast
+from tests.support.fakes import FakeNode, fast
+from tests.support.members import AnyGroup, Members, Settings
 from tests.support.probes import bonds_of, mesh_of
 from tests.waiting import until
 
 CONFIG = fast(bootstrap_expect=2, election_timeout=5.0, max_missed_heartbeats=1000)
 
 
-async def bonded_pairs(world: World, count: int) -> tuple[list[FakeNode], list[CounterGroup]]:
-    nodes = [await world.node() for _ in range(2)]
-    groups = join_many(nodes, count, CONFIG)
+async def bonded_pairs(members: Members, count: int) -> tuple[list[FakeNode], list[AnyGroup]]:
+    nodes = [await members.world.node() for _ in range(2)]
+    groups = await join_many(members, nodes, count, CONFIG)
     await until(lambda: all(len(group.bonds()) for group in groups), 20)
     return nodes, groups
 
 
-async def close(groups: list[CounterGroup]) -> None:
-    await asyncio.gather(*(group.close() for group in groups))
-
-
 @pytest.mark.slow
-async def test_groups_share_connection_which_ends_with_last_bond(world: World) -> None:
-    (one, _), groups = await bonded_pairs(world, 10)
+async def test_groups_share_connection_which_ends_with_last_bond(members: Members) -> None:
+    (one, _), groups = await bonded_pairs(members, 10)
     assert len(one.transport.links) <= 2  # The first dials may cross.
     assert len({bond.id for group in groups for bond in group.bonds()}) == 10
-    await close(groups)
+    await members.stop()
     await until(lambda: not one.transport.links)
 
 
-async def test_stream_of_peer_that_knows_only_another_key_is_refused(world: World) -> None:
-    (one, other), groups = await bonded_pairs(world, 1)
-    async with join(other) as secret:
-        await secret.when().online()
-        connection = mesh_of(groups[0]).peering.connection_to(other.peer)
-        assert connection is not None
-        stream = connection.streams.open()
-        stream.send(start(one, stream, GroupKey.generate()))
-        assert await closed(stream) == CloseReason.INVALID_PROOF
-        replayed = connection.streams.open()
-        replayed.send(start(one, stream))
-        assert await closed(replayed) == CloseReason.INVALID_PROOF
-        assert secret.bonds().is_empty
-        honest = connection.streams.open()
-        honest.send(start(one, honest))
-        await honest.receive(5)
-        assert secret.id == GROUP.group_id
-        assert secret.bonds().contains_peer(one.peer)
-    await close(groups)
+async def test_stream_of_peer_that_knows_only_another_key_is_refused(members: Members) -> None:
+    (one, other), groups = await bonded_pairs(members, 1)
+    secret = (await members.start(**BONDING | Settings(host=other))).group
+    connection = mesh_of(groups[0]).peering.connection_to(other.peer)
+    assert connection is not None
+    stream = connection.streams.open()
+    stream.send(start(one, stream, GroupKey.generate()))
+    assert await closed(stream) == CloseReason.INVALID_PROOF
+    replayed = connection.streams.open()
+    replayed.send(start(one, stream))
+    assert await closed(replayed) == CloseReason.INVALID_PROOF
+    assert secret.bonds().is_empty
+    honest = connection.streams.open()
+    honest.send(start(one, honest))
+    await honest.receive(5)
+    assert secret.id == GROUP.group_id
+    assert secret.bonds().contains_peer(one.peer)
 
 
-async def test_violation_in_one_group_leaves_bonds_of_others(world: World) -> None:
-    _, groups = await bonded_pairs(world, 3)
+async def test_violation_in_one_group_leaves_bonds_of_others(members: Members) -> None:
+    _, groups = await bonded_pairs(members, 3)
     bad, *others = (next(iter(bonds_of(group))) for group in groups[::2])
     bad._link.send(b"\xff" * 50)
     assert (await bad.terminated()).code == CloseReason.PROTOCOL_VIOLATION
     await groups[2].execute(Counter.Increment(1))
     assert not any(bond.is_terminated for bond in others)
-    await close(groups)
 
 
-async def test_invalid_control_message_closes_connection(world: World) -> None:
-    (_, other), groups = await bonded_pairs(world, 1)
+async def test_invalid_control_message_closes_connection(members: Members) -> None:
+    (_, other), groups = await bonded_pairs(members, 1)
     (bond,) = bonds_of(groups[0])
     assert bond._shared is not None
     bond._shared.streams.send_control(bond_codec.encode(Goodbye()))
     assert (await bond.terminated()).code == CloseReason.PROTOCOL_VIOLATION
     await until(lambda: groups[0].bonds().get(other.peer) not in (None, bond), 20)
-    await close(groups)
 
 
 async def test_groups_that_start_together_share_versions_of_entry(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, batches = await world.node(), list[int]()
+    node, batches = await members.world.node(), list[int]()
     add_groups = node.add_groups
 
     def counted(*groups: Any) -> None:
@@ -96,48 +87,44 @@ async def test_groups_that_start_together_share_versions_of_entry(
         add_groups(*groups)
 
     monkeypatch.setattr(node, "add_groups", counted)
-    groups = join_many([node], 10, CONFIG)
+    await join_many(members, [node], 10, CONFIG)
     await until(lambda: sum(batches) == 10)
     assert batches == [1, 9]
-    await close(groups)
 
 
 async def test_changed_entry_is_examined_only_by_groups_that_it_concerns(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, examined = await world.node(), set[bytes]()
-    groups = join_many([node], 5, CONFIG)
+    node, examined = await members.world.node(), set[bytes]()
+    groups = await join_many(members, [node], 5, CONFIG)
     await until(lambda: len(node.entry().entry.groups) == 5)
 
     def reconcile(mesh: Mesh) -> None:
         examined.add(mesh._config.group_id)
 
     monkeypatch.setattr(Mesh, "reconcile", reconcile)
-    (await world.node()).add_groups(groups[3].id)
+    (await members.world.node()).add_groups(groups[3].id)
     await until(lambda: bool(examined))
     assert examined == {groups[3].id}
-    await close(groups)
 
 
 async def test_join_beyond_limit_raises_until_a_group_is_closed(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peering, "MAX_GROUPS", 2)
-    node = await world.node()
-    groups = join_many([node], 2, CONFIG)
+    node = await members.world.node()
+    groups = await join_many(members, [node], 2, CONFIG)
     with pytest.raises(GroupError, match="at most 2 groups; close a group"):
-        join(node)
+        await members.join(**BONDING | Settings(host=node))
     await groups[0].close()
-    await join(node).close()
-    await close(groups)
+    await (await members.join(**BONDING | Settings(host=node))).stop()
 
 
 async def test_join_raises_if_entry_has_no_room(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = await world.node()
+    node = await members.world.node()
     monkeypatch.setattr(peering, "MAX_ENTRY_SIZE", len(node.entry().raw) + 50)
-    groups = join_many([node], 1, CONFIG)
+    await join_many(members, [node], 1, CONFIG)
     with pytest.raises(GroupError, match="room for only 1 groups; remove tickets"):
-        join(node)
-    await close(groups)
+        await members.join(**BONDING | Settings(host=node))

@@ -15,9 +15,9 @@ from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
 from mosaik.replica.bonds.connection import SharedConnection
 from mosaik.replica.bonds.quiescence import Quiescence
-from tests.groups.counters import CounterGroup
 from tests.replica.bonds.many_groups import join_many
-from tests.support.fakes import FakeNode, FakeStore, World, fast
+from tests.support.fakes import World, fast
+from tests.support.members import DISKLESS, AnyGroup, Member, Members, Settings
 from tests.support.probes import driver_of, mesh_of, port_of, replica_of
 from tests.waiting import leave_time, until
 
@@ -25,39 +25,28 @@ from tests.waiting import leave_time, until
 CONFIG = fast(bootstrap_expect=3, election_timeout=0.3, max_missed_heartbeats=10_000)
 
 
-def is_quiescent(group: CounterGroup) -> bool:
+def is_quiescent(group: AnyGroup) -> bool:
     return driver_of(group)._quiescence.is_quiescent
 
 
-class Member:
-    """A node with a replica of the group under test, and one of a second group."""
-
-    def __init__(self, node: FakeNode) -> None:
-        self.node, self.store = node, FakeStore()
-        self.group, self.other = self._join("first", self.store), self._join("second", FakeStore())
-
-    def _join(self, name: str, store: FakeStore) -> CounterGroup:
-        key = GroupKey.from_secret(f"the {name} group of a test of quiescence")
-        stage = self.node.groups.with_key(key).with_state_machine(Counter())
-        return stage.with_log_storage(store).with_consensus_config(CONFIG).join()
-
-
-async def quiescent(members: list[Member]) -> None:
-    await until(lambda: all(is_quiescent(each.group) for each in members), 20)
+async def quiescent(voters: list[Member]) -> None:
+    await until(lambda: all(is_quiescent(each.group) for each in voters), 20)
 
 
 @pytest_asyncio.fixture
-async def members(world: World) -> AsyncIterator[list[Member]]:
-    """Three members of a quiescent group, the leader first."""
-    members = [Member(await world.node()) for _ in range(3)]
-    await quiescent(members)
-    yield sorted(members, key=lambda each: not each.group.is_leader)
-    world.hub.heal()
-    await asyncio.gather(*(group.close() for each in members for group in (each.group, each.other)))
+async def voters(members: Members) -> AsyncIterator[list[Member]]:
+    """Three members of a quiescent group, the leader first. Their nodes also run a second group."""
+    members.defaults.update(DISKLESS | Settings(consensus=CONFIG))
+    voters = [await members.join() for _ in range(3)]
+    for each in voters:
+        await members.join(host=each.node, key=GroupKey.from_secret("the key of a second group"))
+    await quiescent(voters)
+    yield sorted(voters, key=lambda each: not each.group.is_leader)
+    members.world.hub.heal()
 
 
 def fail_store(member: Member) -> None:
-    member.store.refuse_open = error = StorageUnavailable("planted by the test")
+    member.storage.refuse_open = error = StorageUnavailable("planted by the test")
     replica_of(member.group).release_store(error)
 
 
@@ -65,28 +54,28 @@ def do_nothing(_: object) -> None:
     """Stand in for a method that wakes a group."""
 
 
-def stop_failovers(members: list[Member], monkeypatch: pytest.MonkeyPatch) -> None:
-    for each in members:
+def stop_failovers(voters: list[Member], monkeypatch: pytest.MonkeyPatch) -> None:
+    for each in voters:
         monkeypatch.setattr(mesh_of(each.group).peering.failovers, "_limit", 0)
 
 
-def has_leader(members: list[Member]) -> bool:
-    return any(each.group.is_leader for each in members)
+def has_leader(voters: list[Member]) -> bool:
+    return any(each.group.is_leader for each in voters)
 
 
 FAILURES: dict[str, Callable[[World, Member], object]] = {
     "crash": lambda world, leader: leader.node.crash(),
-    "partition": lambda world, leader: world.hub.isolate(leader.node.peer),
+    "partition": lambda world, leader: world.hub.isolate(leader.peer),
     "store": lambda world, leader: fail_store(leader),
     "end": lambda world, leader: replica_of(leader.group).request_stop(),
 }
 
 
 async def test_quiescent_group_takes_no_steps_until_a_request(
-    members: list[Member], monkeypatch: pytest.MonkeyPatch
+    voters: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps, step = list[Consensus](), Consensus.step
-    cores = [port_of(each.group).core for each in members]
+    cores = [port_of(each.group).core for each in voters]
 
     def counted(core: Consensus, *arguments: Any) -> Any:
         steps.append(core)
@@ -95,22 +84,22 @@ async def test_quiescent_group_takes_no_steps_until_a_request(
     monkeypatch.setattr(Consensus, "step", counted)
     async with asyncio.timeout(20):
         while True:  # A stall of this process wakes the group.
-            await quiescent(members)
+            await quiescent(voters)
             steps.clear()
             await leave_time(2 * CONFIG.election_timeout)
             if not any(core in cores for core in steps):
                 break
-    await members[1].group.execute(Counter.Increment(1))
-    await quiescent(members)
-    assert await members[2].group.query(Counter.Value()) == 1
+    await voters[1].group.execute(Counter.Increment(1))
+    await quiescent(voters)
+    assert await voters[2].group.query(Counter.Value()) == 1
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", FAILURES)
 async def test_failure_of_quiescent_leader_causes_election(
-    world: World, members: list[Member], failure: str
+    world: World, voters: list[Member], failure: str
 ) -> None:
-    leader, *followers = members
+    leader, *followers = voters
     FAILURES[failure](world, leader)
     await until(lambda: has_leader(followers) and not leader.group.is_leader, 20)
     if failure == "crash":
@@ -119,9 +108,9 @@ async def test_failure_of_quiescent_leader_causes_election(
 
 @pytest.mark.slow
 async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
-    members: list[Member],
+    voters: list[Member],
 ) -> None:
-    leader, *followers = members
+    leader, *followers = voters
     for follower in followers:
         fail_store(follower)
     await until(lambda: not leader.group.is_leader, 20)
@@ -134,7 +123,7 @@ async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
 )
 async def test_planted_bug_without_wake_up_leaves_group_without_leader(
     world: World,
-    members: list[Member],
+    voters: list[Member],
     monkeypatch: pytest.MonkeyPatch,
     failure: str,
     owner: type,
@@ -142,8 +131,8 @@ async def test_planted_bug_without_wake_up_leaves_group_without_leader(
 ) -> None:
     monkeypatch.setattr(SharedConnection, "_notify_watchers", do_nothing)  # also for a stall
     await leave_time(CONFIG.heartbeat_interval)  # A wake-up may be under way.
-    await quiescent(members)
-    leader, *followers = sorted(members, key=lambda each: not each.group.is_leader)
+    await quiescent(voters)
+    leader, *followers = sorted(voters, key=lambda each: not each.group.is_leader)
     monkeypatch.setattr(owner, method, do_nothing)
     FAILURES[failure](world, leader)
     await leave_time(3 * CONFIG.election_timeout)
@@ -151,19 +140,21 @@ async def test_planted_bug_without_wake_up_leaves_group_without_leader(
 
 
 @pytest.mark.slow
-async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) -> None:
-    await asyncio.gather(*(each.other.close() for each in members))
-    await members[0].group.execute(Counter.Increment(1))
+async def test_only_group_of_node_keeps_its_heartbeats(
+    members: Members, voters: list[Member]
+) -> None:
+    await asyncio.gather(*(each.stop() for each in members if each not in voters))
+    await voters[0].group.execute(Counter.Increment(1))
     await leave_time(2 * CONFIG.election_timeout)
-    assert not any(is_quiescent(each.group) for each in members)
+    assert not any(is_quiescent(each.group) for each in voters)
 
 
 @pytest.mark.slow
 async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
-    members: list[Member], monkeypatch: pytest.MonkeyPatch
+    voters: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stop_failovers(members, monkeypatch)
-    leader, *followers = members
+    stop_failovers(voters, monkeypatch)
+    leader, *followers = voters
     leader.node.crash()
     await until(lambda: all(len(each.group.bonds()) == 1 for each in followers))
     assert all(is_quiescent(each.group) for each in followers)
@@ -172,11 +163,11 @@ async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
 
 @pytest.mark.slow
 async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
-    world: World, members: list[Member], monkeypatch: pytest.MonkeyPatch
+    world: World, voters: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stop_failovers(members, monkeypatch)
-    leader, *followers = members
-    world.hub.isolate(leader.node.peer)
+    stop_failovers(voters, monkeypatch)
+    leader, *followers = voters
+    world.hub.isolate(leader.peer)
     await leave_time(3 * CONFIG.election_timeout)
     await followers[0].group.execute(Counter.Increment(1))
 
@@ -184,16 +175,16 @@ async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
 @pytest.mark.slow
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
-    members: list[Member], monkeypatch: pytest.MonkeyPatch, survivor: str
+    voters: list[Member], monkeypatch: pytest.MonkeyPatch, survivor: str
 ) -> None:
-    members[2].node.crash()
-    await until(lambda: all(len(each.group.bonds()) == 1 for each in members[:2]))
-    await members[0].group.execute(Counter.Increment(1))
-    await quiescent(members[:2])
+    voters[2].node.crash()
+    await until(lambda: all(len(each.group.bonds()) == 1 for each in voters[:2]))
+    await voters[0].group.execute(Counter.Increment(1))
+    await quiescent(voters[:2])
     await leave_time(2 * CONFIG.election_timeout)  # Until the last timers have fired.
-    stop_failovers(members, monkeypatch)
+    stop_failovers(voters, monkeypatch)
     last, other = sorted(
-        members[:2], key=lambda each: each.group.is_leader != (survivor == "leader")
+        voters[:2], key=lambda each: each.group.is_leader != (survivor == "leader")
     )
     other.node.crash()
     await until(lambda: last.group.leader is None, 5)
@@ -202,10 +193,12 @@ async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", ["crash", "partition"])
 async def test_many_quiescent_groups_replace_failed_node_and_become_quiescent_again(
-    world: World, failure: str
+    members: Members, failure: str
 ) -> None:
-    nodes = [await world.node() for _ in range(3)]
-    groups = join_many(nodes, 60, ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2))
+    nodes = [await members.world.node() for _ in range(3)]
+    groups = await join_many(
+        members, nodes, 60, ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2)
+    )
     await until(lambda: all(map(is_quiescent, groups)), 60)
     victim = max(range(3), key=lambda at: sum(group.is_leader for group in groups[at::3]))
     peer = nodes[victim].peer
@@ -213,7 +206,6 @@ async def test_many_quiescent_groups_replace_failed_node_and_become_quiescent_ag
     if failure == "crash":
         nodes[victim].crash()
     else:
-        world.hub.isolate(peer)
+        members.world.hub.isolate(peer)
     await until(lambda: all(each.leader != peer and is_quiescent(each) for each in others), 60)
-    world.hub.heal()
-    await asyncio.gather(*(group.close() for group in groups))
+    members.world.hub.heal()

@@ -9,10 +9,11 @@ from collections import defaultdict
 
 import pytest
 
-from mosaik import ConsensusConfig, GroupKey, Network
+from mosaik import ConsensusConfig
 from mosaik.machines import Map
 from mosaik.testing import free_ports
 from mosaik.transport.connection import CHUNK, Connection
+from tests.support.members import Members, Settings
 
 #: The link's bandwidth in bytes per second.
 RATE = 4 * 1024 * 1024
@@ -56,33 +57,24 @@ def slow_link(monkeypatch: pytest.MonkeyPatch) -> None:
     ids=["one of the leader's", "one of a follower's", "many of a follower's"],
 )
 async def test_large_commands_on_slow_link_succeed_without_election(
-    caplog: pytest.LogCaptureFixture, by_leader: bool, commands: list[str]
+    caplog: pytest.LogCaptureFixture, by_leader: bool, commands: list[str], members: Members
 ) -> None:
     """Progress on a large frame must count as liveness, or the bond would end and resend forever."""
     caplog.set_level(logging.INFO, "mosaik.groups")
-    key = GroupKey.from_secret("a long command and a slow link")
     one, other = (f"127.0.0.1:{port}" for port in free_ports(2))
-    async with (
-        Network("slow", listen=one, bootstrap=[other]) as first,
-        Network("slow", listen=other, bootstrap=[one]) as second,
-    ):
-        groups = [
-            network.groups()
-            .with_key(key)
-            .with_consensus_config(CONFIG)
-            .with_state_machine(Map(str, str))
-            .join()
-            for network in (first, second)
-        ]
-        await asyncio.gather(*(group.when().online() for group in groups))
-        leader = next(group for group in groups if group.is_leader)
-        started = time.monotonic()
-        async with asyncio.timeout(TIMEOUT):
-            submitter = next(group for group in groups if group.is_leader is by_leader)
-            inserts = [Map.Insert(f"long {n}", each) for n, each in enumerate(commands)]
-            await asyncio.gather(*(submitter.execute(each, timeout=TIMEOUT) for each in inserts))
-            await asyncio.gather(*(group.query(Map.Get("long 0")) for group in groups))
-        assert time.monotonic() - started > 3 * CONFIG.election_timeout, "the link was not slow"
-        assert leader.is_leader
-        assert leader.log_position.term == 1
-        assert "missed too many heartbeats" not in caplog.text
+    members.defaults.update(Settings(directory=None, storage=None, consensus=CONFIG))
+    for own, peer in ((one, other), (other, one)):
+        await members.add(network={"listen": own, "bootstrap": [peer]}, machine=Map(str, str))
+    await members.form(2)
+    groups = members.groups
+    leader = next(group for group in groups if group.is_leader)
+    started = time.monotonic()
+    async with asyncio.timeout(TIMEOUT):
+        submitter = next(group for group in groups if group.is_leader is by_leader)
+        inserts = [Map.Insert(f"long {n}", each) for n, each in enumerate(commands)]
+        await asyncio.gather(*(submitter.execute(each, timeout=TIMEOUT) for each in inserts))
+        await asyncio.gather(*(group.query(Map.Get("long 0")) for group in groups))
+    assert time.monotonic() - started > 3 * CONFIG.election_timeout, "the link was not slow"
+    assert leader.is_leader
+    assert leader.log_position.term == 1
+    assert "missed too many heartbeats" not in caplog.text

@@ -12,29 +12,29 @@ from mosaik.primitives.old_release import OLD_PEER
 from mosaik.replica.bonds import handshake, mesh
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
-from tests.replica.bonds.bonding import AnyGroup, join
-from tests.support.fakes import FakeNode, World
+from tests.replica.bonds.bonding import BONDING
+from tests.support.members import AnyGroup, Member, Members
 from tests.support.probes import mesh_of
 from tests.waiting import until
 
 ID = bytes(32)
 
 
-def join_speaking(node: FakeNode, versions: VersionRange) -> AnyGroup:
+def join_speaking(member: Member, versions: VersionRange) -> AnyGroup:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(handshake, "SUPPORTED", versions)
-        return join(node)
+        return member.join()
 
 
 @pytest.mark.parametrize(("one", "other", "expected"), [((3, 4), (3, 3), 3), ((3, 5), (4, 9), 5)])
 async def test_bond_uses_highest_common_version(
-    world: World, one: tuple[int, int], other: tuple[int, int], expected: int
+    members: Members, one: tuple[int, int], other: tuple[int, int], expected: int
 ) -> None:
-    groups = [join_speaking(await world.node(), VersionRange(*each)) for each in (one, other)]
+    groups = [
+        join_speaking(await members.add(**BONDING), VersionRange(*each)) for each in (one, other)
+    ]
     await until(lambda: all(group.bonds() for group in groups))
     assert [bond.protocol_version for group in groups for bond in group.bonds()] == [expected] * 2
-    for group in groups:
-        await group.close()
 
 
 @pytest.mark.parametrize(
@@ -43,15 +43,15 @@ async def test_bond_uses_highest_common_version(
     ids=["0.12", "later"],
 )
 async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
+    members: Members,
     versions: VersionRange,
     remedy: str,
-    world: World,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
-    other, own = await world.node(), await world.node()
-    groups = [join_speaking(other, versions), join(own)]
+    other, own = await members.add(**BONDING), await members.add(**BONDING)
+    groups = [join_speaking(other, versions), own.join()]
     await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
     assert f"{other.peer.short} speaks {versions}" in caplog.text
     assert f"{own.peer.short} speaks {SUPPORTED}" in caplog.text
@@ -59,8 +59,6 @@ async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
     for group in groups:
         assert group.bonds().is_empty
         assert mesh_of(group).claimants(), "the node would bootstrap a second cluster"
-    for group in groups:
-        await group.close()
 
 
 def test_handshake_with_fields_of_later_version_is_decoded() -> None:
