@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from mosaik import GroupKey, Network, Operator
+from mosaik import GroupKey, Operator
 from mosaik.admin import copy, restore
 from mosaik.cli import main
 from mosaik.errors import (
@@ -23,34 +23,36 @@ from mosaik.errors import (
 from mosaik.machines import Counter
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.data_dir.unrestored import Unrestored
-from tests.groups.counters import CounterGroup
 from tests.planting import Change, returns, skips
 from tests.storage.stores import require
 from tests.support.fakes import fast
+from tests.support.members import Members, Settings
 
 KEYS = [GroupKey.generate() for _ in range(3)]
-
-
-def join(network: Network, number: int, storage: str = "sqlite") -> CounterGroup:
-    config = fast(bootstrap_expect=1, allow_unserved_logs=True, forward_timeout=30.0)
-    stage = network.groups().with_key(KEYS[number]).with_consensus_config(config)
-    return stage.with_state_machine(Counter()).with_log_storage(storage).join()
+NODE = Settings(
+    network={}, consensus=fast(bootstrap_expect=1, allow_unserved_logs=True, forward_timeout=30.0)
+)
 
 
 @pytest_asyncio.fixture(autouse=True)
-async def backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members) -> None:
     """Back up two groups that count 10 and 11, each alone and both together. A third is in memory."""
     require("sqlite")
     monkeypatch.chdir(tmp_path)
-    async with Network("test", data_dir="old") as network:
-        groups = [join(network, 0), join(network, 1), join(network, 2, "memory")]
-        await asyncio.gather(*(group.when().online() for group in groups))
-        for number, group in enumerate(groups[:2]):
-            await group.execute(Counter.Increment(number))
-            await group.snapshot()
-            await group.execute(Counter.Increment(10))
-            await group.backup(f"{number}.backup")
-        await network.groups().backup("all.backup")
+    member = await members.add(**NODE | Settings(directory=Path("old")))
+    groups = [
+        member.join(key=KEYS[0]),
+        member.join(key=KEYS[1]),
+        member.join(key=KEYS[2], storage="memory"),
+    ]
+    await asyncio.gather(*(group.when().online() for group in groups))
+    for number, group in enumerate(groups[:2]):
+        await group.execute(Counter.Increment(number))
+        await group.snapshot()
+        await group.execute(Counter.Increment(10))
+        await group.backup(f"{number}.backup")
+    await member.network.groups().backup("all.backup")
+    await member.stop()
 
 
 async def put_back(*names: str) -> None:
@@ -60,10 +62,10 @@ async def put_back(*names: str) -> None:
 
 async def count(number: int) -> int:
     old = {log.hard_state.cluster_id.hex() for log in check_backup(Path("all.backup")).logs}
-    async with Network("test", data_dir="new") as network, join(network, number) as group:
-        await group.when().online()
+    async with Members(Path(), **NODE) as members:
+        group = (await members.start(directory=Path("new"), key=KEYS[number])).group
         assert (await group.inspect()).cluster_id not in old
-        return await group.query(Counter.Value())
+        return int(await group.query(Counter.Value()))
 
 
 @pytest.mark.slow_variants
@@ -120,13 +122,14 @@ async def test_interrupted_addition_is_repeated_after_a_reset(
 
 
 @pytest.mark.slow
-async def test_node_backup_fails_if_one_group_has_failed() -> None:
+async def test_node_backup_fails_if_one_group_has_failed(members: Members) -> None:
     await put_back("0")
-    async with Network("test", data_dir="new") as network:
-        groups = [join(network, 0), join(network, 1)]
-        await asyncio.gather(*(each.when().online() for each in groups), return_exceptions=True)
-        with pytest.raises(StorageUnavailable, match=groups[1].id.short):
-            await network.groups().backup("later.backup")
+    member = await members.add(**NODE | Settings(directory=Path("new")))
+    groups = [member.join(key=KEYS[0]), member.join(key=KEYS[1])]
+    await asyncio.gather(*(each.when().online() for each in groups), return_exceptions=True)
+    with pytest.raises(StorageUnavailable, match=groups[1].id.short):
+        await member.network.groups().backup("later.backup")
+    await member.stop()
 
 
 @pytest.mark.slow

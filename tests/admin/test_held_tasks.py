@@ -6,13 +6,13 @@ from typing import Final
 
 import pytest
 
-from mosaik import Network, Operator
+from mosaik import Operator
 from mosaik.admin.rebind import rebind_store
 from mosaik.cli import main
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.storage import LogIdentity
 from tests.planting import skips
-from tests.replica.snapshots.harness import force_new_cluster, join, running
+from tests.replica.snapshots.harness import QUICK, force_new_cluster, running
 from tests.services.operations.post_office import (
     PASSWORD,
     RUNS,
@@ -24,6 +24,7 @@ from tests.services.operations.post_office import (
 )
 from tests.services.operations.task_status import counts, messages, post
 from tests.support.fakes import KEY
+from tests.support.members import Members
 from tests.support.probes import peer_of
 from tests.waiting import until
 
@@ -132,14 +133,14 @@ async def test_copy_of_a_group_that_never_had_a_task_holds_its_first(tmp_path: P
         assert [(it.state, it.runs) for it in await group.tasks.list()] == [("held", 0)] * 2
 
 
-async def test_fresh_group_in_memory_is_not_held() -> None:
-    async with Network("test") as network:
-        for _ in range(2):
-            async with join(network, Swept(), "memory") as group:
-                await post(group, "good")
-                assert not counts(group).held
-                await until(lambda: RUNS)
-            reset()
+async def test_fresh_group_in_memory_is_not_held(members: Members) -> None:
+    member = await members.add(network={}, directory=None, consensus=QUICK, snapshots={})
+    for _ in range(2):
+        async with member.join(machine=Swept, storage="memory") as group:
+            await post(group, "good")
+            assert not counts(group).held
+            await until(lambda: RUNS)
+        reset()
 
 
 @pytest.mark.slow

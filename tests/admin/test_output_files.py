@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import GroupKey, Machine, Operator
+from mosaik import GroupKey, Machine
 from mosaik._system.drafts import draft_of
 from mosaik._system.syncs import sync_directory
 from mosaik.client import node_backup
@@ -17,8 +17,9 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.state import StateReader
 from mosaik.storage.backup.file import write_backup
 from mosaik.transport.identity import write_key_file
-from tests.client.member import KEY, member
 from tests.platforms import needs_posix
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members
 
 pytestmark = needs_posix("fsync of a directory")
 
@@ -38,8 +39,9 @@ async def back_up(path: Path) -> None:
 
 
 async def back_up_node(path: Path) -> None:
-    async with member(Totals()) as node:
-        options = {"bootstrap": node.network.addresses, "key": KEY, "transport": node.hub.bind}
+    async with Members(path.parent, **SERVING) as members:
+        member = await members.start(machine=Totals)
+        options = {"bootstrap": member.addresses, "key": KEY, "transport": members.world.hub.bind}
         await node_backup.back_up_groups(
             [{"name": "app", **options}],  # type: ignore[typeddict-item]
             str(path),
@@ -50,11 +52,10 @@ async def back_up_node(path: Path) -> None:
 
 
 async def export(path: Path) -> None:
-    async with (
-        member(Totals()) as node,
-        Operator("app", bootstrap=node.network.addresses, key=KEY, transport=node.hub.bind) as it,
-    ):
-        backup, _ = await it.backup(path.parent.parent)
+    async with Members(path.parent, **SERVING) as members:
+        member = await members.start(machine=Totals)
+        async with member.operator() as it:
+            backup, _ = await it.backup(path.parent.parent)
     StateReader(backup).state().export(path, format="csv")
 
 

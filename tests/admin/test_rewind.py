@@ -1,8 +1,6 @@
 """A restore up to a point has the state of that point, and takes back no revocation, key or token."""
 
 import json
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -10,7 +8,7 @@ from typing import Any
 import pytest
 import time_machine
 
-from mosaik import ConfigError, EncryptionKey, GroupKey, Network, Operator
+from mosaik import ConfigError, EncryptionKey, Operator
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.rewind import RewindReport
 from mosaik.cli import main
@@ -22,8 +20,9 @@ from mosaik.services.server.operations import Revoke
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.admin.logs import entries_of
 from tests.admin.notes import Notes
-from tests.replica.snapshots.harness import ONE, QUICK, VALUE, AnyGroup, fill, join, running
+from tests.replica.snapshots.harness import ONE, QUICK, VALUE, fill, running
 from tests.support.fakes import KEY
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import applier_of, replica_of
 
 
@@ -146,49 +145,46 @@ async def test_revisions_exceed_those_left_out_even_if_the_clock_is_behind(tmp_p
         assert (await group.execute(Put("key", b"new"))).result > left_out
 
 
-@asynccontextmanager
-async def two_groups(node: Path, key: GroupKey) -> AsyncGenerator[list[AnyGroup]]:
-    async with Network("test", data_dir=node) as network:
-        builder = network.groups().with_key(key).with_consensus_config(QUICK)
-        machines: list[Any] = [Counter(), Notes()]
-        yield [
-            builder.with_state_machine(each).with_log_storage("sqlite").join() for each in machines
-        ]
-
-
-async def test_retired_key_stays_retired_in_every_log_of_the_backup(tmp_path: Path) -> None:
+async def test_retired_key_stays_retired_in_every_log_of_the_backup(
+    members: Members, tmp_path: Path
+) -> None:
     key, old, online = KEY.successor(), tmp_path / "old", tmp_path / "online"
-    async with two_groups(old, key) as groups:
-        await groups[0].execute(ONE)
-        point, ids = groups[0].applied, [group.id.hex() for group in groups]
-        for group in groups:
-            await group.when().online()
-            await group.finish_key_rotation()
-        await groups[0].backup(online)
+    member = await members.add(network={}, directory=old, key=key, consensus=QUICK)
+    groups = [member.join(machine=Counter), member.join(machine=Notes)]
+    await groups[0].execute(ONE)
+    point, ids = groups[0].applied, [group.id.hex() for group in groups]
+    for group in groups:
+        await group.when().online()
+        await group.finish_key_rotation()
+    await groups[0].backup(online)
+    await member.stop()
     offline = back_up_store("sqlite", tmp_path, data_dir=old).path
     with pytest.raises(ConfigError, match="its own indices"):
         await restore(offline, tmp_path / "both", point, groups=ids)
     for backup, floors in ((online, [1, 0]), (offline, [1, 1])):
         node = backup.with_suffix(".node")
         await restore(backup, node, point, groups=ids[:1])
-        async with two_groups(node, key) as groups:
-            assert [group.config.keys.floor for group in groups] == floors
+        member = await members.add(network={}, directory=node, key=key, consensus=QUICK)
+        groups = [member.join(machine=Counter), member.join(machine=Notes)]
+        assert [group.config.keys.floor for group in groups] == floors
+        await member.stop()
 
 
-async def test_encrypted_backup_is_restored_only_with_its_key(tmp_path: Path) -> None:
+async def test_encrypted_backup_is_restored_only_with_its_key(
+    members: Members, tmp_path: Path
+) -> None:
     key, backup, new = EncryptionKey.generate(), tmp_path / "backup", tmp_path / "new"
-    async with Network("test", data_dir=tmp_path / "old", encryption_key=key) as network:
-        group = join(network, Counter())
-        await group.execute_many([ONE] * 3)
-        point = group.applied - 1
-        await group.backup(backup, history=True)
+    member = await members.add(network={"encryption_key": key}, consensus=QUICK, snapshots={})
+    group = member.join()
+    await group.execute_many([ONE] * 3)
+    point = group.applied - 1
+    await group.backup(backup, history=True)
+    await member.stop()
     with pytest.raises(StorageError, match=key.id):
         await restore(backup, new, point)
     await restore(backup, new, point, encryption_key=key)
-    async with Network("test", data_dir=new, encryption_key=key) as network:
-        group = join(network, Counter())
-        await group.when().online()
-        assert await group.query(VALUE) == 2
+    group = await member.start(directory=new)
+    assert await group.query(VALUE) == 2
 
 
 @pytest.mark.parametrize("value", ["", "-2", -1, True, 1.5, "yesterday", "2026-03-01T14:30"])

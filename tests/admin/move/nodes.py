@@ -12,7 +12,8 @@ from mosaik import GroupTerminated, Network
 from mosaik.config import Config
 from mosaik.errors import UnexpectedStore
 from mosaik.machines import Counter
-from tests.storage.durability.restarts import KEY, OTHER_KEY, join
+from tests.storage.durability.restarts import KEY, OTHER_KEY, quick
+from tests.support.members import Members
 
 JOURNAL: Final = "python://?class=examples.journal:Journal"
 
@@ -31,8 +32,9 @@ def start(
     async def run() -> list[int]:
         counts: list[int] = []
         async with asyncio.timeout(120), network_of(node, url, move_from, **storage) as network:
+            member = await Members(node).add(host=network, storage=None)
             for key in (KEY, OTHER_KEY)[:groups]:
-                async with join(network, None, key=key, allow_unserved_logs=True) as group:
+                async with member.join(key=key, consensus=quick(allow_unserved_logs=True)) as group:
                     await group.when().online()
                     counts.append((await group.execute(Counter.Increment(1))).result)
         return counts

@@ -1,5 +1,6 @@
 """The previous release starts on a store that this one has moved, and refuses a stale copy."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -12,16 +13,32 @@ from mosaik.storage.data_dir.store_check import StoreCheck
 from tests.admin.move.nodes import start
 from tests.golden.previous_release.releases import PREVIOUS, require_previous
 from tests.planting import skips
-from tests.storage.durability import restarts
+from tests.storage.durability.restarts import KEY, OTHER_KEY, quick
 from tests.storage.stores import require
 
 _PROGRAM = """
-import runpy, sys, mosaik
-helpers, node = runpy.run_path(sys.argv[1]), sys.argv[2]
+import asyncio, json, sys, mosaik
+from mosaik.machines import Counter
+
+node, times, *keys = sys.argv[1:]
+config = mosaik.ConsensusConfig(**json.loads(times))
+
+async def add(storage, key, config):
+    async with mosaik.Network("test", data_dir=node) as network:
+        builder = network.groups().with_key(mosaik.GroupKey.from_file(key)).with_consensus_config(config)
+        async with builder.with_state_machine(Counter()).with_log_storage(storage).join() as group:
+            await group.when().online()
+            return (await group.execute(Counter.Increment(1))).result
+
 print(mosaik.__file__)
-print(helpers["refusal"](node, "lmdb").found)
-for key in ("KEY", "OTHER_KEY"):
-    print(helpers["add"](node, "sqlite", key=helpers[key], allow_unserved_logs=True))
+try:
+    asyncio.run(add("lmdb", keys[0], config))
+except mosaik.GroupTerminated as error:
+    assert isinstance(error.__cause__, mosaik.errors.UnexpectedStore), error
+    print(error.__cause__.found)
+config = mosaik.ConsensusConfig(**json.loads(times), allow_unserved_logs=True)
+for key in keys:
+    print(asyncio.run(add("sqlite", key, config)))
 """
 
 
@@ -38,7 +55,10 @@ def test_previous_release_accepts_only_the_moved_store(
     assert start(node, "sqlite", "lmdb", groups=1) == [2]
     (tmp_path / "stale").rename(node / "lmdb")
 
-    command = [sys.executable, "-c", _PROGRAM, restarts.__file__, str(node)]
+    KEY.write_file(key := str(tmp_path / "one.key"))
+    OTHER_KEY.write_file(other_key := str(tmp_path / "other.key"))
+    times = json.dumps({name: getattr(quick(), name) for name in quick().components})
+    command = [sys.executable, "-c", _PROGRAM, str(node), times, key, other_key]
     output = subprocess.check_output(command, cwd=release, text=True, timeout=300)
     module, found, *counts = output.splitlines()
     assert Path(module).is_relative_to(release)

@@ -6,14 +6,13 @@ import asyncio
 import pickle
 from contextlib import closing, suppress
 from math import inf
-from pathlib import Path
 from typing import Any, assert_type
 from unittest.mock import PropertyMock
 
 import msgspec
 import pytest
 
-from mosaik import GroupKey, Machine, Network, command, query
+from mosaik import Machine, command, query
 from mosaik.errors import CommandFailed, Rejected
 from mosaik.groups import importing
 from mosaik.machines import Counter, Map
@@ -24,6 +23,9 @@ from mosaik.storage.engine import Decoders
 from tests.storage.adapter.stores import DictStore
 from tests.storage.support import PEER, identity
 from tests.support.fakes import fast
+from tests.support.members import Members, Settings
+
+SOLE = Settings(network={}, consensus=fast(bootstrap_expect=1))
 
 
 class Transfer(msgspec.Struct, frozen=True):
@@ -60,7 +62,7 @@ def test_commands_without_a_group_have_the_declared_type_and_omit_other_entries(
 
 
 async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
     seen: list[object] = []
 
@@ -70,15 +72,14 @@ async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
             super().write(batch)
 
     store = Untyped()
-    async with Network("test", data_dir=tmp_path) as network:
-        builder = network.groups().with_key(GroupKey.generate())
-        builder = builder.with_consensus_config(fast(bootstrap_expect=1))
-        counter = builder.with_state_machine(Counter()).with_log_storage(store).join()
-        names = builder.with_state_machine(Map(str, bytes)).with_log_storage(store).join()
-        await counter.when().online()
-        await names.when().online()
-        await counter.execute(Counter.Increment(3))
-        await names.execute(Map.Insert("a", b"b"))
+    member = await members.add(**SOLE)
+    counter = member.join(machine=Counter(), storage=store)
+    names = member.join(machine=Map(str, bytes), storage=store)
+    await counter.when().online()
+    await names.when().online()
+    await counter.execute(Counter.Increment(3))
+    await names.execute(Map.Insert("a", b"b"))
+    await member.stop()
     assert seen == [Counter.Increment(3), Map.Insert("a", b"b")]
 
 
@@ -94,18 +95,17 @@ class Tally(Machine, name="tally"):
 
 @pytest.mark.parametrize("is_leaders_store", [True, False])
 async def test_commands_of_an_import_come_once_each_and_share_indexes_only_under_another_store(
-    is_leaders_store: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, is_leaders_store: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not is_leaders_store:
         monkeypatch.setattr(Decoders, "are_used", PropertyMock(return_value=False))
     monkeypatch.setattr(importing, "_ROUND_TIME", inf)
     store: Any = Audited()
     rows = [Tally.add(-1 if it == 20 else it) for it in range(200)]
-    async with Network("test", data_dir=tmp_path) as network:
-        builder = network.groups().with_key(GroupKey.generate())
-        builder = builder.with_consensus_config(fast(bootstrap_expect=1))
-        group = builder.with_state_machine(Tally()).with_log_storage(store).join()
-        await group.execute_each(rows, on_rejected=lambda _row, _error: None)
+    member = await members.add(**SOLE)
+    group = member.join(machine=Tally(), storage=store)
+    await group.execute_each(rows, on_rejected=lambda _row, _error: None)
+    await member.stop()
     assert [command for _, command in store.seen] == rows
     assert (len({index for index, _ in store.seen}) == len(rows)) == is_leaders_store
 
@@ -130,7 +130,7 @@ class Alarm(Machine, name="alarm"):
         return self.rings
 
 
-async def test_commands_omit_timers_and_include_those_with_a_key(tmp_path: Path) -> None:
+async def test_commands_omit_timers_and_include_those_with_a_key(members: Members) -> None:
     seen: list[object] = []
 
     class Untyped(DictStore):
@@ -138,14 +138,13 @@ async def test_commands_omit_timers_and_include_those_with_a_key(tmp_path: Path)
             seen.extend(each for _, each in batch.commands())
             super().write(batch)
 
-    async with Network("test", data_dir=tmp_path) as network, asyncio.timeout(30):
-        builder = network.groups().with_key(GroupKey.generate())
-        builder = builder.with_consensus_config(fast(bootstrap_expect=1))
-        group = builder.with_state_machine(Alarm()).with_log_storage(Untyped()).join()
-        await group.when().online()
+    member = await members.add(**SOLE)
+    async with asyncio.timeout(30):
+        group = await member.start(machine=Alarm(), storage=Untyped())
         await group.execute(Alarm.set(), idempotency_key="once")
         while not await group.query(Alarm.count()):
             await asyncio.sleep(0.01)
         with suppress(CommandFailed):
             await group.execute(Alarm.crash())
+    await member.stop()
     assert seen == [Alarm.set(), Alarm.crash()]

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from mosaik.machines import Counter
-from mosaik.network import Network
 from mosaik.storage import Capability, list_backends, open_storage
 from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, RuleOutcome, rules, run_rule
-from tests.replica.log.real_stores import join
 from tests.storage.backends import example_plugin
 from tests.storage.support import PEER, entries, identity
+from tests.support.fakes import FAST
+from tests.support.members import Members
 
 RULES = rules()
 #: The rules that compacting before every commit puts under stress.
@@ -81,12 +81,15 @@ def test_example_store_file_is_private_to_its_owner(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
 
 
-async def test_group_on_example_backend_keeps_its_log_across_restarts(tmp_path: Path) -> None:
+async def test_group_on_example_backend_keeps_its_log_across_restarts(
+    members: Members, tmp_path: Path
+) -> None:
     for start in range(3):
-        async with Network("test", data_dir=tmp_path) as network, join(network, "file") as group:
-            await group.when().online()
-            assert await group.query(Counter.Value()) == start * 10
-            await group.execute_many([Counter.Increment(1)] * 10)
+        member = await members.start(network={}, directory=tmp_path, storage="file", consensus=FAST)
+        group = member.group
+        assert await group.query(Counter.Value()) == start * 10
+        await group.execute_many([Counter.Increment(1)] * 10)
+        await member.stop()
     assert tmp_path.joinpath("file.log").exists()
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from examples.journal import Journal
-from mosaik import GroupTerminated, Network
+from mosaik import GroupTerminated
 from mosaik._system.paths import to_url_path
 from mosaik._system.syncs import sync_directory
 from mosaik.admin.reset import plan_reset
@@ -30,8 +30,9 @@ from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.platforms import needs_posix
 from tests.storage.adapter.stores import AdaptedLmdb, DictStore
-from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
+from tests.storage.durability.restarts import KEY, OTHER_KEY, SOLE, add, refusal, run_remedy
 from tests.storage.stores import require
+from tests.support.members import Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -198,8 +199,8 @@ def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: 
     shutil.copytree(node / "lmdb", tmp_path / "before")
 
     async def run() -> None:
-        async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
-            await group.when().online()
+        async with Members(node, **SOLE) as members:
+            group = (await members.start(directory=node, storage="lmdb")).group
             await group.execute(Counter.Increment(1))
             shutil.copytree(node, tmp_path / "killed")
             await group.execute(Counter.Increment(1))
@@ -358,11 +359,10 @@ def test_dangling_link_is_refused_without_a_data_directory(tmp_path: Path) -> No
     (tmp_path / "raft").symlink_to(tmp_path / "volume" / "raft")
 
     async def run() -> None:
-        async with (
-            Network("test", identity=SecretKey.generate()) as network,
-            join(network, LmdbLogStore(tmp_path / "raft")) as group,
-        ):
-            await group.when().online()
+        async with Members(tmp_path, **SOLE | Settings(directory=None)) as members:
+            await members.start(
+                network={"identity": SecretKey.generate()}, storage=LmdbLogStore(tmp_path / "raft")
+            )
 
     with pytest.raises(GroupTerminated, match="symbolic link"):
         asyncio.run(run())
@@ -401,7 +401,8 @@ def test_log_is_not_used_before_its_entry_is_durable(
         sync_directory(directory)
 
     async def keep_trying() -> None:
-        async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
+        async with Members(node, **SOLE) as members:
+            group = (await members.join(directory=node, storage="lmdb")).group
             running = replica_of(group)
             await until(lambda: running.activity.counters.store_failures > 1 or bool(running.view))
             assert running.view is None
@@ -435,8 +436,8 @@ def test_manifest_is_written_off_the_event_loop_and_not_per_command(
 @pytest.mark.slow
 def test_any_store_is_accepted_after_leave(node: Path) -> None:
     async def leave() -> None:
-        async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
-            await group.when().online()
+        async with Members(node, **SOLE) as members:
+            group = (await members.start(directory=node, storage="lmdb")).group
             await group.leave(end_cluster=True)
 
     add(node, "lmdb")

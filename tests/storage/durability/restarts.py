@@ -10,38 +10,35 @@ from typing import Any
 
 import pytest
 
-from mosaik import ConsensusConfig, GroupKey, GroupTerminated, Network
+from mosaik import ConsensusConfig, GroupKey, GroupTerminated
 from mosaik.cli import main
 from mosaik.errors import UnexpectedStore
 from mosaik.machines import Counter
+from tests.support.members import Members, Settings
 
-__all__ = ["KEY", "OTHER_KEY", "add", "join", "refusal", "run_remedy"]
+__all__ = ["KEY", "OTHER_KEY", "SOLE", "add", "quick", "refusal", "run_remedy"]
 
 KEY = GroupKey.from_secret("a key for the tests of the manifest")
 OTHER_KEY = GroupKey.from_secret("another key for the tests of the manifest")
 
 
-def join(
-    network: Network, storage: Any, *, key: GroupKey = KEY, machine: Any = None, **settings: Any
-) -> Any:
-    """Join a single-node group that runs a counter."""
+def quick(**changes: Any) -> ConsensusConfig:
     times = {"heartbeat_interval": 0.01, "election_timeout": 0.03, "election_timeout_jitter": 0.01}
-    config = ConsensusConfig.from_mapping({**times, "bootstrap_delay": 0.01, **settings})
-    builder = network.groups().with_key(key).with_consensus_config(config)
-    stage = builder.with_state_machine(machine or Counter())
-    return (stage if storage is None else stage.with_log_storage(storage)).join()
+    return ConsensusConfig.from_mapping({**times, "bootstrap_delay": 0.01, **changes})
 
 
-def add(data_dir: Path, storage: Any, **options: Any) -> int:
+SOLE = Settings(network={}, key=KEY, consensus=quick())
+
+
+def add(
+    data_dir: Path, storage: Any, *, key: GroupKey = KEY, machine: Any = Counter, **consensus: Any
+) -> int:
     """Start the node, increment the counter, stop the node, and return the count."""
 
     async def run() -> int:
-        async with (
-            asyncio.timeout(60),
-            Network("test", data_dir=data_dir) as network,
-            join(network, storage, **options) as group,
-        ):
-            await group.when().online()
+        async with asyncio.timeout(60), Members(data_dir, **SOLE) as members:
+            member = await members.add(directory=data_dir, storage=storage)
+            group = await member.start(key=key, machine=machine, consensus=quick(**consensus))
             return int((await group.execute(Counter.Increment(1))).result)
 
     return asyncio.run(run())

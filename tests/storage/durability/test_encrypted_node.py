@@ -8,8 +8,7 @@ import re
 import shutil
 import sqlite3
 import tempfile
-from collections.abc import AsyncGenerator, Iterable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,11 +20,8 @@ from mosaik import (
     ConfigError,
     Consistency,
     EncryptionKey,
-    Group,
     GroupTerminated,
     Network,
-    Operator,
-    SnapshotPolicy,
 )
 from mosaik.cli import main
 from mosaik.config import Config
@@ -39,6 +35,7 @@ from tests.storage.snapshots.s3_server import s3_url, serve_s3
 from tests.storage.stores import require
 from tests.support.fakes import KEY as GROUP_KEY
 from tests.support.fakes import fast
+from tests.support.members import AnyGroup, Members, Settings
 
 if TYPE_CHECKING:
     from tests.storage.backends.sql.servers import ServerUnderTest
@@ -47,41 +44,32 @@ KEY, NEW_KEY = EncryptionKey.generate(), EncryptionKey.generate()
 #: Random, so that a compressor for which `has_marker` has no decoder keeps it as it is.
 MARKER = random.Random(0).randbytes(24)
 VALUE = MARKER * 20
-AnyGroup = Group[Any, Any, Any]
 
 
-@asynccontextmanager
-async def node(
-    directory: Path,
-    *keys: EncryptionKey,
-    storage: Any = "sqlite",
-    snapshots: str | None = None,
-    bootstrap: Iterable[str] = (),
-) -> AsyncGenerator[tuple[Network, AnyGroup]]:
+def node_in(
+    directory: Path, *keys: EncryptionKey, storage: Any = "sqlite", snapshots: str | None = None
+) -> Settings:
     if isinstance(storage, str) and "://" not in storage:
         require(storage)
-    async with Network(
-        "test",
-        data_dir=directory,
-        bootstrap=bootstrap,
-        encryption_key=keys[0] if keys else None,
-        previous_encryption_keys=keys[1:],
-    ) as network:
-        config = fast(bootstrap_delay=0.01)
-        builder = network.groups().with_key(GROUP_KEY).with_consensus_config(config)
-        builder = builder.with_snapshots(SnapshotPolicy(keep=1, url=snapshots))
-        async with builder.with_state_machine(KeyValue()).with_log_storage(storage).join() as group:
-            await group.when().online()
-            yield network, group
+    return Settings(
+        network={"encryption_key": keys[0] if keys else None, "previous_encryption_keys": keys[1:]},
+        directory=directory,
+        machine=KeyValue,
+        storage=storage,
+        consensus=fast(bootstrap_delay=0.01),
+        snapshots={"keep": 1, "url": snapshots},
+    )
 
 
-async def fill(directory: Path, *keys: EncryptionKey, **options: Any) -> None:
+async def fill(members: Members, directory: Path, *keys: EncryptionKey, **options: Any) -> None:
     """Leave the marker in a snapshot, in the log after it, and in a backup."""
-    async with node(directory, *keys, **options) as (_, group):
-        await group.execute(Put("in snapshot", VALUE))
-        await group.snapshot()
-        await group.execute(Put("in log", VALUE))
-        await group.backup(directory / "app.backup")
+    member = await members.start(**node_in(directory, *keys, **options))
+    group = member.group
+    await group.execute(Put("in snapshot", VALUE))
+    await group.snapshot()
+    await group.execute(Put("in log", VALUE))
+    await group.backup(directory / "app.backup")
+    await member.stop()
 
 
 async def require_values(group: AnyGroup) -> None:
@@ -91,14 +79,21 @@ async def require_values(group: AnyGroup) -> None:
         assert item.value == VALUE
 
 
-async def require_serves(directory: Path, *keys: EncryptionKey, **options: Any) -> None:
-    async with node(directory, *keys, **options) as (_, group):
-        await require_values(group)
+async def require_serves(
+    members: Members, directory: Path, *keys: EncryptionKey, **options: Any
+) -> None:
+    member = await members.add(**node_in(directory, *keys, **options))
+    try:
+        await require_values(await member.start())
+    finally:
+        await member.stop()
 
 
-async def refusal(directory: Path, *keys: EncryptionKey, **options: Any) -> BaseException | None:
+async def refusal(
+    members: Members, directory: Path, *keys: EncryptionKey, **options: Any
+) -> BaseException | None:
     with pytest.raises(GroupTerminated) as raised:
-        await require_serves(directory, *keys, **options)
+        await require_serves(members, directory, *keys, **options)
     return raised.value.__cause__
 
 
@@ -129,18 +124,20 @@ async def run(*arguments: object, status: int = 0) -> None:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb", "user"])
-async def test_no_file_of_an_encrypted_node_holds_the_marker(tmp_path: Path, backend: str) -> None:
+async def test_no_file_of_an_encrypted_node_holds_the_marker(
+    members: Members, tmp_path: Path, backend: str
+) -> None:
     plain, encrypted = tmp_path / "plain", tmp_path / "encrypted"
 
     def storage(directory: Path) -> Journal | str:
         return Journal(str(directory / "journal")) if backend == "user" else backend
 
-    await fill(plain, storage=storage(plain))
+    await fill(members, plain, storage=storage(plain))
     assert len(leaks(plain)) >= 3, "the search must find the log, the snapshot and the backup"
-    await fill(encrypted, KEY, storage=storage(encrypted))
+    await fill(members, encrypted, KEY, storage=storage(encrypted))
     assert leaks(encrypted) == []
-    await require_serves(encrypted, NEW_KEY, KEY, storage=storage(encrypted))
-    await require_serves(encrypted, NEW_KEY, storage=storage(encrypted))
+    await require_serves(members, encrypted, NEW_KEY, KEY, storage=storage(encrypted))
+    await require_serves(members, encrypted, NEW_KEY, storage=storage(encrypted))
     assert leaks(encrypted) == []
     assert not [*encrypted.rglob(f"*{KEY.id}")]
 
@@ -148,7 +145,7 @@ async def test_no_file_of_an_encrypted_node_holds_the_marker(tmp_path: Path, bac
 @pytest.mark.real_time
 @pytest.mark.slow
 async def test_no_table_of_an_encrypted_node_holds_the_marker(
-    tmp_path: Path, subject: ServerUnderTest
+    members: Members, tmp_path: Path, subject: ServerUnderTest
 ) -> None:
     def rows_with_marker() -> int:
         query = "SELECT table_name FROM information_schema.tables WHERE table_schema = :space"
@@ -159,28 +156,28 @@ async def test_no_table_of_an_encrypted_node_holds_the_marker(
         return sum(has_marker(cell) for cell in cells if isinstance(cell, bytes))
 
     plain, encrypted = tmp_path / "plain", tmp_path / "encrypted"
-    await fill(plain, storage=subject.url(plain))
+    await fill(members, plain, storage=subject.url(plain))
     assert rows_with_marker()
     await run("log", "reset", subject.url(plain), "--data-dir", plain, "--yes")
-    await fill(encrypted, KEY, storage=subject.url(encrypted))
-    await require_serves(encrypted, NEW_KEY, KEY, storage=subject.url(encrypted))
+    await fill(members, encrypted, KEY, storage=subject.url(encrypted))
+    await require_serves(members, encrypted, NEW_KEY, KEY, storage=subject.url(encrypted))
     assert (rows_with_marker(), leaks(encrypted)) == (0, [])
     assert isinstance(
-        await refusal(encrypted, KEY, storage=subject.url(encrypted)), StorageMismatch
+        await refusal(members, encrypted, KEY, storage=subject.url(encrypted)), StorageMismatch
     )
 
 
 @pytest.mark.real_time
 @pytest.mark.slow
 async def test_no_s3_object_or_temporary_file_holds_the_marker(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, new, key = tmp_path / "old", tmp_path / "new", key_option(tmp_path, KEY)
     (bucket := tmp_path / "s3" / "bucket").mkdir(parents=True)
     (temporary := tmp_path / "tmp").mkdir()
     with serve_s3(bucket.parent) as endpoint, monkeypatch.context() as patch:
         snapshots, backup = s3_url(endpoint, "bucket/app"), tmp_path / "app.backup"
-        await fill(old, KEY, snapshots=snapshots)
+        await fill(members, old, KEY, snapshots=snapshots)
         await run(
             "log", "backup", "sqlite", backup, "--data-dir", old, "--snapshots", snapshots, key
         )
@@ -189,17 +186,21 @@ async def test_no_s3_object_or_temporary_file_holds_the_marker(
         await run(
             "log", "restore", backup, "sqlite", "--data-dir", new, "--new-cluster", "--yes", key
         )
-        await require_serves(old, NEW_KEY, KEY, snapshots=snapshots)
+        await require_serves(members, old, NEW_KEY, KEY, snapshots=snapshots)
     assert [*bucket.rglob(f"*.snap.{NEW_KEY.id}")]
     assert leaks(tmp_path) == []
 
 
 @pytest.mark.slow
-async def test_saved_copy_of_a_write_ahead_log_does_not_hold_the_marker(tmp_path: Path) -> None:
+async def test_saved_copy_of_a_write_ahead_log_does_not_hold_the_marker(
+    members: Members, tmp_path: Path
+) -> None:
     crashed = tmp_path / "crashed"
-    async with node(tmp_path / "node", KEY) as (_, group):
-        await group.execute_many([Put("key", VALUE)] * 3)
-        shutil.copytree(tmp_path / "node", crashed)
+    member = await members.start(**node_in(tmp_path / "node", KEY))
+    group = member.group
+    await group.execute_many([Put("key", VALUE)] * 3)
+    shutil.copytree(tmp_path / "node", crashed)
+    await member.stop()
     wal = crashed / "sqlite.db-wal"
     content = bytearray(wal.read_bytes())
     content[len(content) // 2] ^= 1
@@ -210,96 +211,110 @@ async def test_saved_copy_of_a_write_ahead_log_does_not_hold_the_marker(tmp_path
 
 
 @pytest.mark.slow
-async def test_node_with_wrong_or_missing_key_ends_and_keeps_its_data(tmp_path: Path) -> None:
-    await fill(tmp_path, KEY)
+async def test_node_with_wrong_or_missing_key_ends_and_keeps_its_data(
+    members: Members, tmp_path: Path
+) -> None:
+    await fill(members, tmp_path, KEY)
     for keys in ((), (NEW_KEY,)):
-        assert isinstance(await refusal(tmp_path, *keys), StorageMismatch)
-    await require_serves(tmp_path, KEY)
+        assert isinstance(await refusal(members, tmp_path, *keys), StorageMismatch)
+    await require_serves(members, tmp_path, KEY)
 
 
 @pytest.mark.slow
-async def test_node_that_lacks_the_key_of_its_snapshot_ends(tmp_path: Path) -> None:
-    await fill(tmp_path, KEY)
+async def test_node_that_lacks_the_key_of_its_snapshot_ends(
+    members: Members, tmp_path: Path
+) -> None:
+    await fill(members, tmp_path, KEY)
     shutil.copytree(tmp_path / "snapshots", tmp_path / "earlier")
-    await require_serves(tmp_path, NEW_KEY, KEY)
+    await require_serves(members, tmp_path, NEW_KEY, KEY)
     shutil.rmtree(tmp_path / "snapshots")
     (tmp_path / "earlier").rename(tmp_path / "snapshots")
-    error = await refusal(tmp_path, NEW_KEY)
+    error = await refusal(members, tmp_path, NEW_KEY)
     assert isinstance(error, StorageMismatch)
     assert f"snap is encrypted with the key {KEY.id}" in str(error)
 
 
-async def test_store_that_was_opened_without_the_key_is_refused(tmp_path: Path) -> None:
+async def test_store_that_was_opened_without_the_key_is_refused(
+    members: Members, tmp_path: Path
+) -> None:
     require("sqlite")
     async with Network("test", data_dir=tmp_path) as network:
         peer = network.peer
     with open_storage("sqlite", peer=peer, data_dir=tmp_path) as store:
         for storage in (store, "sqlite"):
-            assert isinstance(await refusal(tmp_path, KEY, storage=storage), ConfigError)
+            assert isinstance(await refusal(members, tmp_path, KEY, storage=storage), ConfigError)
 
 
-async def test_batch_commands_raises_with_encryption(tmp_path: Path) -> None:
+async def test_batch_commands_raises_with_encryption(members: Members, tmp_path: Path) -> None:
     class Audited(Journal):
         def write(self, batch: Batch) -> None:
             batch.commands()
             super().write(batch)
 
-    error = await refusal(tmp_path, KEY, storage=Audited(str(tmp_path / "journal")))
+    error = await refusal(members, tmp_path, KEY, storage=Audited(str(tmp_path / "journal")))
     assert "batch.commands() is not available with an encryption key" in str(error)
 
 
 @pytest.mark.slow
-async def test_members_with_different_keys_share_snapshots_and_repairs(tmp_path: Path) -> None:
+async def test_members_with_different_keys_share_snapshots_and_repairs(
+    members: Members, tmp_path: Path
+) -> None:
     one, two, three = (tmp_path / name for name in "abc")
-    await fill(one, KEY)
-    async with (
-        node(one, KEY) as (first, group),
-        node(two, bootstrap=first.addresses) as (_, plain),
-    ):
-        async with node(three, NEW_KEY, bootstrap=first.addresses) as (_, member):
-            await plain.when().voter()
-            await member.when().voter()
-            for _ in range(3):
-                await member.execute(Put("later", VALUE))
-        with closing(sqlite3.connect(three / "sqlite.db")) as database, database:
-            database.execute(
-                "UPDATE mosaik_rows SET entries = substr(entries, 1, 50) "
-                "WHERE first = (SELECT max(first) FROM mosaik_rows)"
-            )
-        verify = "log", "verify", "sqlite", "--data-dir", three, key_option(tmp_path, NEW_KEY)
-        await run(*verify, status=1)
-        await require_serves(three, NEW_KEY, bootstrap=first.addresses)
-        await run(*verify)
-        await require_values(group)
+    await fill(members, one, KEY)
+    group = (await members.start(**node_in(one, KEY))).group
+    plain = (await members.start(**node_in(two))).group
+    third = await members.start(**node_in(three, NEW_KEY))
+    await plain.when().voter()
+    await third.group.when().voter()
+    for _ in range(3):
+        await third.group.execute(Put("later", VALUE))
+    await third.stop()
+    with closing(sqlite3.connect(three / "sqlite.db")) as database, database:
+        database.execute(
+            "UPDATE mosaik_rows SET entries = substr(entries, 1, 50) "
+            "WHERE first = (SELECT max(first) FROM mosaik_rows)"
+        )
+    verify = "log", "verify", "sqlite", "--data-dir", three, key_option(tmp_path, NEW_KEY)
+    await run(*verify, status=1)
+    await require_serves(members, three, NEW_KEY)
+    await run(*verify)
+    await require_values(group)
+    await members.stop()
     assert (leaks(one), bool(leaks(two)), leaks(three)) == ([], True, [])
 
 
 @pytest.mark.slow
-async def test_operator_without_the_key_fetches_an_encrypted_backup(tmp_path: Path) -> None:
-    await fill(tmp_path / "old", KEY)
+async def test_operator_without_the_key_fetches_an_encrypted_backup(
+    members: Members, tmp_path: Path
+) -> None:
+    await fill(members, tmp_path / "old", KEY)
     backup, new = tmp_path / "hot.backup", tmp_path / "new"
-    async with node(tmp_path / "old", KEY) as (network, group):
-        await group.execute(Put("large", random.Random(1).randbytes(600_000)))
-        async with Operator("test", bootstrap=network.addresses, key=GROUP_KEY) as operator:
-            await operator.backup(backup)
+    member = await members.start(**node_in(tmp_path / "old", KEY))
+    group = member.group
+    await group.execute(Put("large", random.Random(1).randbytes(600_000)))
+    async with member.operator() as operator:
+        await operator.backup(backup)
+    await member.stop()
     restore = "log", "restore", backup, "sqlite", "--data-dir", new, "--new-cluster", "--yes"
     await run(*restore, status=1)
     await run(*restore, key_option(tmp_path, NEW_KEY), key_option(tmp_path, KEY))
-    await require_serves(new, NEW_KEY)
+    await require_serves(members, new, NEW_KEY)
     assert leaks(tmp_path) == []
 
 
 @pytest.mark.slow
-async def test_refused_restore_leaves_an_existing_store_with_its_key(tmp_path: Path) -> None:
-    await fill(tmp_path, KEY)
+async def test_refused_restore_leaves_an_existing_store_with_its_key(
+    members: Members, tmp_path: Path
+) -> None:
+    await fill(members, tmp_path, KEY)
     keys = key_option(tmp_path, NEW_KEY), key_option(tmp_path, KEY)
     backup = tmp_path / "app.backup"
     await run("log", "restore", backup, "sqlite", "--data-dir", tmp_path, *keys, status=1)
-    await require_serves(tmp_path, KEY)
+    await require_serves(members, tmp_path, KEY)
 
 
-async def test_backup_tells_a_wrong_key_from_corruption(tmp_path: Path) -> None:
-    await fill(tmp_path, KEY)
+async def test_backup_tells_a_wrong_key_from_corruption(members: Members, tmp_path: Path) -> None:
+    await fill(members, tmp_path, KEY)
     content = (path := tmp_path / "app.backup").read_bytes()
     with using_keys((NEW_KEY,)), pytest.raises(StorageMismatch, match=KEY.id):
         check_backup(path)
@@ -311,31 +326,34 @@ async def test_backup_tells_a_wrong_key_from_corruption(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_log_copy_encrypts_and_decrypts(tmp_path: Path) -> None:
+async def test_log_copy_encrypts_and_decrypts(members: Members, tmp_path: Path) -> None:
     require("lmdb")
     directory, key = tmp_path / "node", key_option(tmp_path, KEY)
-    await fill(directory)
+    await fill(members, directory)
     await run("log", "copy", "sqlite", "lmdb", "--data-dir", directory, key)
     for pattern in ("sqlite.db*", "app.backup", "snapshots/*.snap"):
         for path in directory.glob(pattern):
             path.unlink()
-    await require_serves(directory, KEY, storage="lmdb")
+    await require_serves(members, directory, KEY, storage="lmdb")
     assert leaks(directory) == []
     await run("log", "copy", "lmdb", "sqlite", "--data-dir", directory, key, "--decrypt")
-    await require_serves(directory)
+    await require_serves(members, directory)
 
 
 @pytest.mark.slow
-async def test_offline_tools_take_the_key_and_write_no_plaintext(tmp_path: Path) -> None:
+async def test_offline_tools_take_the_key_and_write_no_plaintext(
+    members: Members, tmp_path: Path
+) -> None:
     directory, key, plan = tmp_path / "node", key_option(tmp_path, KEY), tmp_path / "plan.json"
     url = f"sqlite://{directory}/sqlite.db"
-    await fill(directory, KEY)
-    async with (
-        node(directory, KEY) as (network, group),
-        node(tmp_path / "lost", NEW_KEY, bootstrap=network.addresses) as (_, lost),
-    ):
-        await lost.when().voter()
-        await group.execute(Put("after the promotion", VALUE))
+    await fill(members, directory, KEY)
+    member = await members.start(**node_in(directory, KEY))
+    group = member.group
+    lost = await members.start(**node_in(tmp_path / "lost", NEW_KEY))
+    await lost.group.when().voter()
+    await group.execute(Put("after the promotion", VALUE))
+    await lost.stop()
+    await member.stop()
     for command in (
         *(("log", name, url) for name in ("inspect", "dump", "verify")),
         ("log", "backup", url, tmp_path / "cold.backup"),
@@ -345,7 +363,7 @@ async def test_offline_tools_take_the_key_and_write_no_plaintext(tmp_path: Path)
     ):
         await run(*command, status=1)
         await run(*command, key)
-    await require_serves(directory, KEY)
+    await require_serves(members, directory, KEY)
 
     GROUP_KEY.write_file(tmp_path / "group.key")
     (config := tmp_path / "mosaik.toml").write_text(
@@ -360,21 +378,17 @@ async def test_offline_tools_take_the_key_and_write_no_plaintext(tmp_path: Path)
 
 
 @pytest.mark.slow
-async def test_network_reads_configured_key_files(tmp_path: Path) -> None:
-    await fill(tmp_path, KEY)
+async def test_network_reads_configured_key_files(members: Members, tmp_path: Path) -> None:
+    await fill(members, tmp_path, KEY)
     for name, key in (("new", NEW_KEY), ("old", KEY)):
         key.write_file(tmp_path / name)
     (path := tmp_path / "mosaik.toml").write_text(
         '[storage]\nencryption_key_file = "new"\nprevious_encryption_key_files = ["old"]'
     )
-    async with Network("test", data_dir=tmp_path, config=Config.load(path)) as network:
-        builder = network.groups().with_key(GROUP_KEY)
-        builder = builder.with_consensus_config(fast(bootstrap_delay=0.01))
-        async with (
-            builder.with_state_machine(KeyValue()).with_log_storage("sqlite").join() as group
-        ):
-            await group.when().online()
-    await require_serves(tmp_path, NEW_KEY)
+    member = await members.add(network={"config": Config.load(path)}, directory=tmp_path)
+    await member.start(machine=KeyValue, consensus=fast(bootstrap_delay=0.01))
+    await member.stop()
+    await require_serves(members, tmp_path, NEW_KEY)
 
 
 @pytest.mark.parametrize(

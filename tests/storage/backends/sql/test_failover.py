@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, closing
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-from mosaik import GroupKey, Network
+from mosaik import GroupKey
 from mosaik.cli import main
 from mosaik.cli.output import format_problems
 from mosaik.errors import ClusterLost, CorruptEntry, GroupTerminated, StorageLocked
 from mosaik.machines import Counter
 from mosaik.storage import open_storage
 from mosaik.testing.storage.backend import PEER
-from tests.groups.counters import CounterGroup
 from tests.storage.support import entries, identity
 from tests.support.fakes import fast
+from tests.support.members import Members
 from tests.waiting import until
 
 pytest.importorskip("sqlalchemy")
@@ -50,49 +50,51 @@ def test_rollback_is_noticed_although_the_session_survives(
 @pytest.mark.parametrize("loses_session", [False, True])
 async def test_group_ends_when_its_server_loses_an_applied_entry(
     subject: ServerUnderTest,
+    members: Members,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     loses_session: bool,
 ) -> None:
     monkeypatch.setattr("mosaik.replica.lifecycle._OWNERSHIP_CHECK_INTERVAL", 1000.0)
     node = Node(subject, tmp_path)
-    async with Network("test", data_dir=tmp_path) as network:
-        # The last command must outlast the reopening of the store.
-        config = fast(bootstrap_expect=1, forward_timeout=30.0)
-        stage = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
-        async with stage.with_state_machine(Counter()).with_log_storage(node.url).join() as group:
-            await group.when().online()
-            await group.execute(Counter.Increment(1))
-            node.back_up()
-            await group.execute(Counter.Increment(1))
-            node.restore()
-            if loses_session:
-                kill_session(subject, SimpleNamespace(shared=replica_of(group).store))
-            with pytest.raises(GroupTerminated) as raised:
-                await group.execute(Counter.Increment(1))
-            assert isinstance(raised.value.__cause__, ClusterLost)
+    members.defaults["key"] = GroupKey.generate()  # The database keeps the logs of other tests.
+    # The last command must outlast the reopening of the store.
+    config = fast(bootstrap_expect=1, forward_timeout=30.0)
+    member = await members.start(network={}, directory=tmp_path, storage=node.url, consensus=config)
+    group = member.group
+    await group.execute(Counter.Increment(1))
+    node.back_up()
+    await group.execute(Counter.Increment(1))
+    node.restore()
+    if loses_session:
+        kill_session(subject, SimpleNamespace(shared=replica_of(group).store))
+    with pytest.raises(GroupTerminated) as raised:
+        await group.execute(Counter.Increment(1))
+    assert isinstance(raised.value.__cause__, ClusterLost)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_apart", [False, True])
 async def test_members_on_one_server_warn_once_and_report_it(
-    subject: ServerUnderTest, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_apart: bool
+    subject: ServerUnderTest,
+    members: Members,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    is_apart: bool,
 ) -> None:
-    key, config = GroupKey.generate(), fast(bootstrap_expect=3, election_timeout=1.0)
-    async with AsyncExitStack() as stack:
-        other = stack.enter_context(closing(ServerUnderTest(subject.kind, subject.origin)))
+    members.defaults["key"] = GroupKey.generate()  # The database keeps the logs of other tests.
+    config = fast(bootstrap_expect=3, election_timeout=1.0)
+    with closing(ServerUnderTest(subject.kind, subject.origin)) as other:
         places = {"a": subject, "b": other if is_apart else subject}
-        groups: list[CounterGroup] = []
-        addresses: list[str] = []
-        for name in "abc":
-            network = Network("test", data_dir=tmp_path / name, bootstrap=addresses[:1])
-            await stack.enter_async_context(network)
-            addresses += network.addresses
-            url = "sqlite" if name == "c" else places[name].url(tmp_path / name)
-            stage = network.groups().with_key(key).with_consensus_config(config)
-            groups.append(stage.with_state_machine(Counter()).with_log_storage(url).join())
-        await until(lambda: all(replica_of(each).state.server_peers for each in groups[:2]), 60)
-        a, b, c = [await each.inspect() for each in groups]
+        async with members:  # They close before the other database is dropped.
+            for name in "abc":
+                url = "sqlite" if name == "c" else places[name].url(tmp_path / name)
+                await members.join(
+                    network={}, directory=tmp_path / name, storage=url, consensus=config
+                )
+            groups = members.groups
+            await until(lambda: all(replica_of(each).state.server_peers for each in groups[:2]), 60)
+            a, b, c = [await each.inspect() for each in groups]
     assert [each.log and each.log.shared_with for each in (a, b, c)] == [(b.peer,), (a.peer,), ()]
     assert "share one database server" in " ".join(format_problems(a))
     assert caplog.text.count("share one database server") == 2

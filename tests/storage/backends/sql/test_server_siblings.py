@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import EncryptionKey, GroupTerminated, Network
+from mosaik import EncryptionKey, GroupTerminated
 from mosaik.cli import main
 from mosaik.machines import Counter
 from mosaik.replica.bonds import bootstrap_guard
 from mosaik.storage.framework.format import metadata
-from tests.storage.durability.restarts import OTHER_KEY, add, join, refusal, run_remedy
+from tests.storage.durability.restarts import OTHER_KEY, SOLE, add, quick, refusal, run_remedy
+from tests.support.members import Members, Settings
 
 pytest.importorskip("sqlalchemy")
 
@@ -65,20 +66,17 @@ def test_other_parameters_are_refused_but_another_key_is_not(url: str, tmp_path:
 
 @pytest.mark.real_time
 async def test_encrypted_log_prevents_a_bootstrap_but_not_a_join(
-    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    url: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def node(name: str, key: EncryptionKey | None, *bootstrap: str) -> Network:
-        return Network("test", data_dir=tmp_path / name, encryption_key=key, bootstrap=bootstrap)
-
+    members.defaults.update(SOLE | Settings(storage=url))
     key = EncryptionKey.generate()
-    async with node("first", key) as first, join(first, url, max_voters=1) as group:
-        await group.when().online()
-        await group.execute(Counter.Increment(7))
-        for number, other in enumerate([key, EncryptionKey.generate(), None]):
-            async with node(str(number), other) as alone, join(alone, url) as refused:
-                with pytest.raises(GroupTerminated, match="second cluster"):
-                    await refused.when().online()
-        monkeypatch.setattr(bootstrap_guard, "JOIN_TIMEOUT", 5.0)
-        async with node("late", key, *first.addresses) as late, join(late, url) as member:
-            await member.when().online()
-            assert (await member.inspect()).cluster_id == (await group.inspect()).cluster_id
+    first = await members.start(network={"encryption_key": key}, consensus=quick(max_voters=1))
+    await first.group.execute(Counter.Increment(7))
+    for other in (key, EncryptionKey.generate(), None):
+        alone = await members.join(network={"encryption_key": other, "bootstrap": ()})
+        with pytest.raises(GroupTerminated, match="second cluster"):
+            await alone.group.when().online()
+        await alone.stop()
+    monkeypatch.setattr(bootstrap_guard, "JOIN_TIMEOUT", 5.0)
+    late = await members.start(network={"encryption_key": key})
+    assert (await late.group.inspect()).cluster_id == (await first.group.inspect()).cluster_id
