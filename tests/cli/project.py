@@ -13,10 +13,14 @@ from typing import Any
 
 import pytest
 
-from mosaik import ConsensusConfig, Group, Network
+from mosaik import ConsensusConfig
 from mosaik.cli import main
 from mosaik.errors import GroupMismatch, GroupTerminated
-from tests.client.member import KEY
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, AnyGroup, Members, Settings
+
+#: A sole voter that the command line can dial.
+EMBEDDED = SERVING | Settings(memory_links=False)
 
 FIRST = """
 from dataclasses import dataclass, field
@@ -85,18 +89,15 @@ class Project:
     @asynccontextmanager
     async def node(
         self, storage: str = "sqlite", *, auto_upgrade: bool = True
-    ) -> AsyncGenerator[Group[Any, Any, Any]]:
+    ) -> AsyncGenerator[AnyGroup]:
         consensus = ConsensusConfig(bootstrap_delay=0.01, auto_upgrade=auto_upgrade)
-        async with asyncio.timeout(60), Network("app", data_dir="data") as network:
+        async with asyncio.timeout(60), Members(Path(), **EMBEDDED) as members:
+            member = await members.add(directory=Path("data"), storage=storage, consensus=consensus)
             Path("mosaik.toml").write_text(
-                f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
+                f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
                 '[group]\nkey_file = "shop.key"\n'
             )
-            builder = network.groups().with_key(KEY).with_consensus_config(consensus)
-            ready = builder.with_state_machine(self.module.Shop()).with_log_storage(storage)
-            async with ready.join() as group:
-                await group.when().online()
-                yield group
+            yield await member.start(machine=self.module.Shop)
 
     async def refusal(self, storage: str = "sqlite") -> str:
         """Start a node, and return why it refuses the code, or ""."""

@@ -1,4 +1,7 @@
-"""A continuous backup that has several group ids: those of a rebind, or of several groups."""
+"""A continuous backup that has several group ids: those of a rebind, or of several groups.
+
+The nodes do without the harness, because they must use the configuration that the commands read.
+"""
 
 import asyncio
 import shutil

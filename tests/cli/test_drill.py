@@ -1,4 +1,7 @@
-"""``mosaik drill`` starts the machine from a backup, and touches nothing else that is configured."""
+"""``mosaik drill`` starts the machine from a backup, and touches nothing else that is configured.
+
+The node joins with `Network.join`, because it must use the configuration that the drill reads.
+"""
 
 import asyncio
 import json

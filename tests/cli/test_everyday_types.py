@@ -11,9 +11,11 @@ from uuid import UUID
 import pydantic
 import pytest
 
-from mosaik import Machine, Network, Rejected, command
+from mosaik import Machine, Rejected, command
 from mosaik.cli import main
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import Members, Settings
 
 SECRET = "hunter2"
 AT = "2026-10-25T02:30:00+01:00[Europe/Berlin]"
@@ -48,7 +50,10 @@ class Hooks(Machine, name="hooks"):
 
 @pytest.mark.real_time
 async def test_commands_read_and_show_values_as_text_and_never_a_secret(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    members: Members,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def run(line: str, *more: str, status: int = 0) -> str:
         assert await asyncio.to_thread(main, [*line.split(), *more]) == status, capsys.readouterr()
@@ -72,24 +77,21 @@ async def test_commands_read_and_show_values_as_text_and_never_a_secret(
         "more": "kept",
     }
     shown = hook | {"token": "**********"}
-    async with Network("app", data_dir="node") as network:
-        Path("mosaik.toml").write_text(
-            f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
-            '[group]\nkey_file = "group.key"\nmachine = "hooks:Hooks"\n'
-        )
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        group = builder.with_state_machine(Hooks()).with_log_storage("sqlite").join()
-        await group.when().online()
-        assert (
-            json.loads(await run("execute add", json.dumps({"name": "a", "hook": hook}))) == shown
-        )
-        await run("execute add", json.dumps({"name": "a", "hook": hook | {"url": "x"}}), status=2)
-        # JSON has no infinity, so the dump would fall back to the bytes of this entry.
-        await group.execute(Hooks.allow(pydantic.SecretStr(SECRET), float("inf")))
-        await group.execute(Hooks.allow(f"{SECRET}!", 1))  # type: ignore[arg-type]  # the mistake
-        with pytest.raises(Rejected):
-            await group.execute(Hooks.allow(pydantic.SecretStr(SECRET), -1))
-        await group.backup("backup")
+    member = await members.add(**EMBEDDED | Settings(directory=Path("node")))
+    Path("mosaik.toml").write_text(
+        f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
+        '[group]\nkey_file = "group.key"\nmachine = "hooks:Hooks"\n'
+    )
+    group = await member.start(machine=Hooks, storage="sqlite")
+    assert json.loads(await run("execute add", json.dumps({"name": "a", "hook": hook}))) == shown
+    await run("execute add", json.dumps({"name": "a", "hook": hook | {"url": "x"}}), status=2)
+    # JSON has no infinity, so the dump would fall back to the bytes of this entry.
+    await group.execute(Hooks.allow(pydantic.SecretStr(SECRET), float("inf")))
+    await group.execute(Hooks.allow(f"{SECRET}!", 1))  # type: ignore[arg-type]  # the mistake
+    with pytest.raises(Rejected):
+        await group.execute(Hooks.allow(pydantic.SecretStr(SECRET), -1))
+    await group.backup("backup")
+    await member.stop()
     row = json.loads(await run("state show hooks a --json --from backup"))
     assert row["value"] == {"@": "Hook", **shown}
     assert (await run("state show tokens --from backup")).count("**********") == 2

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import EncryptionKey, Machine, Network, Operator, command
+from mosaik import EncryptionKey, Machine, command
 from mosaik.cli import main
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
 from tests.replica.snapshots.harness import running
+from tests.support.fakes import KEY
+from tests.support.members import Members, Settings
 
 Run = Callable[..., Awaitable[str]]
 ANN = '{"@": "Ticket", "holder": "ann"}'
@@ -49,31 +51,29 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
 @pytest.mark.real_time
 async def test_state_reads_an_encrypted_group_and_its_backup_only_with_the_key(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+    members: Members, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     KEY.write_file("group.key")
     secret = EncryptionKey.generate()
     secret.write_file("data.key")
-    async with Network("app", data_dir="node", encryption_key=secret) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        group = builder.with_state_machine(Seats()).with_log_storage("sqlite").join()
-        await group.when().online()
-        await group.execute(Seats.sell("A1", "ann"))
-        sold = (await group.snapshot()).index
-        await group.execute_many([Seats.sell("\x1b", "bob"), Seats.refund("A1")])
-        await group.backup("backup")
-        running = f"--network app --bootstrap {network.addresses[0]} --key-file group.key"
-        for source in (running, "--from backup"):
-            assert "--encryption-key-file" in await run(f"state show {source}", 1)
-            options = f"{source} --encryption-key-file data.key"
-            assert "sold       dict[str, Ticket]  1 " in await run(f"state show {options}")
-            assert (
-                await run(f"state show sold --at {sold} {options}") == f"KEY  VALUE\nA1   {ANN}\n"
-            )
-            history = await run(f"state history sold A1 {options}")
-            assert history.endswith(f'Z  -  refund(seat="A1")\n  - sold["A1"] = {ANN}\n')
-        async with Operator("app", bootstrap=network.addresses, key=KEY) as operator:
-            assert (await operator.state(encryption_key=secret)).count("sold") == 1
+    network = {"name": "app", "encryption_key": secret}
+    member = await members.add(**EMBEDDED | Settings(network=network, directory=Path("node")))
+    group = await member.start(machine=Seats, storage="sqlite")
+    await group.execute(Seats.sell("A1", "ann"))
+    sold = (await group.snapshot()).index
+    await group.execute_many([Seats.sell("\x1b", "bob"), Seats.refund("A1")])
+    await group.backup("backup")
+    running = f"--network app --bootstrap {member.addresses[0]} --key-file group.key"
+    for source in (running, "--from backup"):
+        assert "--encryption-key-file" in await run(f"state show {source}", 1)
+        options = f"{source} --encryption-key-file data.key"
+        assert "sold       dict[str, Ticket]  1 " in await run(f"state show {options}")
+        assert await run(f"state show sold --at {sold} {options}") == f"KEY  VALUE\nA1   {ANN}\n"
+        history = await run(f"state history sold A1 {options}")
+        assert history.endswith(f'Z  -  refund(seat="A1")\n  - sold["A1"] = {ANN}\n')
+    async with member.operator() as operator:
+        assert (await operator.state(encryption_key=secret)).count("sold") == 1
+    await member.stop()
     assert await run(f"state show {running}", 3)
     options = "--from backup --encryption-key-file data.key"
     assert "\\x1b" in await run(f"state show sold {options}")

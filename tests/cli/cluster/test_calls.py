@@ -6,7 +6,7 @@ import asyncio
 import json
 import sys
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -18,9 +18,11 @@ import attrs
 import pydantic
 import pytest
 
-from mosaik import Machine, Network, PeerId, Rejected, command, query
+from mosaik import Machine, PeerId, Rejected, command, query
 from mosaik.cli import main
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import Members
 
 Run = Callable[..., Awaitable[str]]
 
@@ -85,8 +87,11 @@ class Shop(Machine, name="shop"):
 
 @pytest.fixture
 async def run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> AsyncIterator[Run]:
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    members: Members,
+) -> Run:
     async def run(*arguments: str, status: int = 0) -> str:
         line = [*arguments, "--group", "shop"]
         assert await asyncio.to_thread(main, line) == status, capsys.readouterr()
@@ -96,15 +101,13 @@ async def run(
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setitem(sys.modules, "shop", sys.modules[__name__])
     KEY.write_file("shop.key")
-    async with Network("app") as network:
-        Path("mosaik.toml").write_text(
-            f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
-            '[groups.shop]\nkey_file = "shop.key"\nmachine = "shop:Shop"\n'
-        )
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with builder.with_state_machine(Shop()).join() as group:
-            await group.when().online()
-            yield run
+    member = await members.add(**EMBEDDED)
+    Path("mosaik.toml").write_text(
+        f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
+        '[groups.shop]\nkey_file = "shop.key"\nmachine = "shop:Shop"\n'
+    )
+    await member.start(machine=Shop)
+    return run
 
 
 async def test_calls_take_typed_arguments_and_print_json(run: Run) -> None:

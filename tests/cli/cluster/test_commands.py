@@ -7,7 +7,6 @@ import io
 import json
 import os
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import ANY, AsyncMock
@@ -17,23 +16,26 @@ import pytest
 from click.shell_completion import ShellComplete
 from msgspec.structs import replace
 
-from mosaik import Group, GroupKey, Network, Operator
+from mosaik import GroupKey, Network, Operator
 from mosaik.cli import main
 from mosaik.cli.app import cli
 from mosaik.coordination import KV, Lock
 from mosaik.errors import DialError
-from mosaik.machines import Counter, KeyValue
+from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Acquire
 from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import AnyGroup, Members, Settings
+from tests.tickets.steps import requiring
 
 
 class Shell(NamedTuple):
     """A working directory whose ``mosaik.toml`` is the file of a running `KeyValue` member."""
 
     network: Network
-    group: Group[Any, Any, Any]
+    group: AnyGroup
     capture: pytest.CaptureFixture[bytes]
 
     async def raw(self, line: str, status: int = 0) -> bytes:
@@ -52,19 +54,20 @@ class Shell(NamedTuple):
 
 @pytest.fixture
 async def shell(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]
-) -> AsyncIterator[Shell]:
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsysbinary: pytest.CaptureFixture[bytes],
+    members: Members,
+) -> Shell:
     monkeypatch.chdir(tmp_path)
     KEY.write_file("group.key")
-    async with Network("app") as network:
-        Path("mosaik.toml").write_text(
-            f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
-            '[group]\nkey_file = "group.key"\nmachine = "not_installed_here:Machine"\n'
-        )
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with builder.with_state_machine(KeyValue()).join() as group:
-            await group.when().online()
-            yield Shell(network, group, capsysbinary)
+    member = await members.add(**EMBEDDED)
+    Path("mosaik.toml").write_text(
+        f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
+        '[group]\nkey_file = "group.key"\nmachine = "not_installed_here:Machine"\n'
+    )
+    group = await member.start(machine=KeyValue)
+    return Shell(member.network, group, capsysbinary)
 
 
 async def test_status_with_watch_outlasts_an_outage(
@@ -213,21 +216,21 @@ async def test_locks_lists_each_holder_before_its_waiters_across_pages(shell: Sh
 
 
 @pytest.mark.slow
-async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(shell: Shell) -> None:
+async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(
+    members: Members, shell: Shell
+) -> None:
     issuer, key = Es256SigningKey.random(), GroupKey.generate()
     issuer.write_file("issuer.key")
     key.write_file("guarded.key")
-    builder = shell.network.groups().with_key(key).with_consensus_config(ALONE)
-    builder = builder.require_ticket(Jwt.key_set("issuer", issuer.verifying_key()))
-    async with builder.with_state_machine(Counter()).join() as group:
-        await group.when().online()
-        assert "Present a ticket" in await shell.run("status --key-file guarded.key", 4)
-        peer = (await shell.run("key generate --kind identity me.key")).split()[-1]
-        ticket = await shell.run(f"ticket issue --key issuer.key --peer {peer} --expires-in 1h")
-        Path("me.ticket").write_text(ticket)
-        options = "--key-file guarded.key --identity-file me.key --ticket-file me.ticket"
-        assert (await shell.json(f"status {options}"))["machine"] == "Counter"
-        assert "exactly one KeyValue group" in await shell.run(f"kv get a {options}", 1)
+    steps = requiring(Jwt.key_set("issuer", issuer.verifying_key()))
+    await members.start(**EMBEDDED | Settings(host=shell.network, key=key, steps=steps))
+    assert "Present a ticket" in await shell.run("status --key-file guarded.key", 4)
+    peer = (await shell.run("key generate --kind identity me.key")).split()[-1]
+    ticket = await shell.run(f"ticket issue --key issuer.key --peer {peer} --expires-in 1h")
+    Path("me.ticket").write_text(ticket)
+    options = "--key-file guarded.key --identity-file me.key --ticket-file me.ticket"
+    assert (await shell.json(f"status {options}"))["machine"] == "Counter"
+    assert "exactly one KeyValue group" in await shell.run(f"kv get a {options}", 1)
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import Network
 from mosaik.cli import main
 from mosaik.machines import KeyValue
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import Members
 
 
 def test_issue_checks_the_allowed_names_and_show_lists_them(
@@ -40,7 +41,10 @@ def test_issue_checks_the_allowed_names_and_show_lists_them(
 
 
 async def test_issued_credential_works_until_it_is_revoked(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    members: Members,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def run(line: str, status: int = 0) -> str:
         assert await asyncio.to_thread(main, line.split()) == status, capsys.readouterr()
@@ -49,19 +53,17 @@ async def test_issued_credential_works_until_it_is_revoked(
     monkeypatch.chdir(tmp_path)
     assert "--key-file" in await run("key issue web --role write --output web.key", 2)
     KEY.write_file("group.key")
-    async with Network("app", listen="127.0.0.1:0") as network:
-        Path("mosaik.toml").write_text(
-            f'[network]\nname = "app"\nbootstrap = ["{network.addresses[0]}"]\n'
-            '[group]\nkey_file = "group.key"\n'
-        )
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        group = builder.with_state_machine(KeyValue()).join()
-        await group.when().online()
-        await run("key issue web --role write --expires-in 90d --output web.key")
-        assert json.loads(await run("key show web.key --json"))["role"] == "write"
-        await run("kv put mode fast --key-file web.key")
-        assert "needs the role operator" in await run("status --key-file web.key", 4)
-        again = "key issue more --role operator --output more.key --key-file web.key"
-        assert "needs the group key" in await run(again, 1)
-        assert json.loads(await run("key revoke web --json")) == {"revoked": "web"}
-        assert "is revoked" in await run("kv get mode --key-file web.key", 4)
+    member = await members.add(**EMBEDDED)
+    Path("mosaik.toml").write_text(
+        f'[network]\nname = "app"\nbootstrap = ["{member.addresses[0]}"]\n'
+        '[group]\nkey_file = "group.key"\n'
+    )
+    await member.start(machine=KeyValue)
+    await run("key issue web --role write --expires-in 90d --output web.key")
+    assert json.loads(await run("key show web.key --json"))["role"] == "write"
+    await run("kv put mode fast --key-file web.key")
+    assert "needs the role operator" in await run("status --key-file web.key", 4)
+    again = "key issue more --role operator --output more.key --key-file web.key"
+    assert "needs the group key" in await run(again, 1)
+    assert json.loads(await run("key revoke web --json")) == {"revoked": "web"}
+    assert "is revoked" in await run("kv get mode --key-file web.key", 4)

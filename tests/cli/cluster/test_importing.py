@@ -3,7 +3,6 @@
 import asyncio
 import json
 import sys
-from collections.abc import AsyncIterator
 from dataclasses import dataclass, make_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -19,11 +18,13 @@ import duckdb
 import pydantic
 import pytest
 
-from mosaik import Group, Machine, Network, Operator, Rejected, Table, command, query
+from mosaik import Machine, Operator, Rejected, Table, command, query
 from mosaik.cli import main
 from mosaik.cli.cluster.importing import files
 from mosaik.cli.cluster.importing.commands import CommandBuilder
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import AnyGroup, Members
 
 T = TypeVar("T")
 
@@ -121,7 +122,7 @@ class Store(Machine, name="store"):
 
 
 class Node(NamedTuple):
-    group: Group[Any, Any, Any]
+    group: AnyGroup
     capsys: pytest.CaptureFixture[str]
 
     async def run(self, line: str, status: int = 0) -> tuple[str, str]:
@@ -131,22 +132,23 @@ class Node(NamedTuple):
 
 @pytest.fixture
 async def node(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> AsyncIterator[Node]:
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    members: Members,
+) -> Node:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setitem(sys.modules, "store", sys.modules[__name__])
     monkeypatch.setenv("MOSAIK_CLIENTS__TIMEOUT", "60")
     KEY.write_file("group.key")
-    async with Network("app") as network:
-        Path("mosaik.toml").write_text(
-            f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
-            '[group]\nkey_file = "group.key"\nmachine = "store:Store"\n'
-        )
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with builder.with_state_machine(Store()).join() as group:
-            await group.when().online()
-            yield Node(group, capsys)
+    member = await members.add(**EMBEDDED)
+    Path("mosaik.toml").write_text(
+        f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
+        '[group]\nkey_file = "group.key"\nmachine = "store:Store"\n'
+    )
+    group = await member.start(machine=Store)
+    return Node(group, capsys)
 
 
 @pytest.mark.real_time

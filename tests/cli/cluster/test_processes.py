@@ -9,24 +9,23 @@ import re
 import signal
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any
 from urllib.request import urlopen
 
 import pytest
 
-from mosaik import Group, Network
 from mosaik.cli import main
 from mosaik.coordination import KV, Lock
 from mosaik.machines import KeyValue
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import AnyGroup, Members
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
-AnyGroup = Group[Any, Any, Any]
 #: A command with two children, which prints the three ids. All ignore SIGTERM. The second child has
 #: a process group of its own, as a command under `timeout` has.
 STUBBORN = (
@@ -37,17 +36,14 @@ STUBBORN = (
 
 
 @pytest.fixture
-async def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[AnyGroup]:
+async def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members) -> AnyGroup:
     """Run a member, and name it in the environment."""
     KEY.write_file(tmp_path / "group.key")
-    async with Network("app") as network:
-        monkeypatch.setenv("MOSAIK_NETWORK__NAME", "app")
-        monkeypatch.setenv("MOSAIK_NETWORK__BOOTSTRAP", network.addresses[0])
-        monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", str(tmp_path / "group.key"))
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with builder.with_state_machine(KeyValue()).join() as joined:
-            await joined.when().online()
-            yield joined
+    member = await members.add(**EMBEDDED)
+    monkeypatch.setenv("MOSAIK_NETWORK__NAME", "app")
+    monkeypatch.setenv("MOSAIK_NETWORK__BOOTSTRAP", member.addresses[0])
+    monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", str(tmp_path / "group.key"))
+    return await member.start(machine=KeyValue)
 
 
 @asynccontextmanager

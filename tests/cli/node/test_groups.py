@@ -1,4 +1,7 @@
-"""Several groups in one configuration file."""
+"""Several groups in one configuration file.
+
+Most tests start their own node, because `Network.join` is their subject.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from mosaik.machines import Counter
 from mosaik.services.operations.changes import leave
 from mosaik.testing import free_ports
 from mosaik.testing.processes.process import Process
-from tests.client.member import member
+from tests.support.members import SERVING, Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -164,19 +167,19 @@ def test_node_runs_every_configured_group_and_refuses_a_shared_key(path: Path) -
     assert "two groups have the same key" in done.stderr
 
 
-async def test_node_keeps_running_after_a_removal_has_made_it_leave() -> None:
+async def test_node_keeps_running_after_a_removal_has_made_it_leave(members: Members) -> None:
     events: list[str] = []
 
     def report(event: str, **_: object) -> None:
         events.append(event)
 
-    async with member(Counter()) as node:
-        watching = asyncio.create_task(run._watch(node.group, report))
-        await until(lambda: "online" in events)
-        await leave(replica_of(node.group), end_cluster=True)
-        await until(lambda: "left" in events or watching.done())
-        assert watching.cancel()
-        await run._leave(node.group, report)  # As with leave_on_shutdown.
+    member = await members.start(**SERVING)
+    watching = asyncio.create_task(run._watch(member.group, report))
+    await until(lambda: "online" in events)
+    await leave(replica_of(member.group), end_cluster=True)
+    await until(lambda: "left" in events or watching.done())
+    assert watching.cancel()
+    await run._leave(member.group, report)  # As with leave_on_shutdown.
 
 
 BRITTLE = """

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,7 +12,6 @@ from mosaik._system.memory import MemoryLimit
 from mosaik.cli.node import quota
 from mosaik.cli.node.quota import fitting_quota
 from mosaik.coordination import KV
-from mosaik.groups import Group
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Item, KeyValueRejected, imports
 from mosaik.machines.key_value import requests as kv
@@ -22,7 +20,8 @@ from mosaik.testing import Cluster
 from tests.machines.key_value_calls import apply, restored
 from tests.planting import Change, edits
 from tests.platforms import needs_linux
-from tests.support.fakes import KEY, FakeStore, World, fast
+from tests.support.fakes import fast
+from tests.support.members import DISKLESS, AnyGroup, Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -95,22 +94,19 @@ def test_planted_bug_is_detected(
         check()
 
 
-class Members:
-    """Members of one store. Each has the quota that fits it in `fits`, or is embedded."""
+class Keepers:
+    """The tasks that keep the quota. Each member has the quota that fits it in `fits`, or is embedded."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, members: Members) -> None:
         self.fits: dict[str, int] = {}
-        self.groups: dict[str, Group[Any, Any, Any]] = {}
+        self.groups: dict[str, AnyGroup] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
         self._checks: list[str] = []
-        self._world = world
+        self._members = members
 
     async def start(self, **fits: int | None) -> None:
-        config = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200)
         for name, fit in fits.items():
-            stage = (await self._world.node()).groups.with_key(KEY).with_state_machine(KeyValue())
-            group = stage.with_log_storage(FakeStore()).with_consensus_config(config).join()
-            self.groups[name] = group
+            group = self.groups[name] = (await self._members.join()).group
             if fit is not None:
                 self.fits[name] = fit
                 self.tasks[name] = asyncio.create_task(quota._keep(replica_of(group), 1), name=name)
@@ -139,50 +135,51 @@ class Members:
 
 
 @pytest.fixture
-async def members(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
-    members = Members(world := World())
+async def keepers(monkeypatch: pytest.MonkeyPatch, members: Members) -> AsyncIterator[Keepers]:
+    config = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200)
+    members.defaults.update(DISKLESS | Settings(machine=KeyValue, consensus=config))
+    keepers = Keepers(members)
     monkeypatch.setattr(quota, "_INTERVAL", 0.02)
     monkeypatch.setattr(quota, "_INTERVAL_PER_STORE", 0)
-    monkeypatch.setattr(quota, "fitting_quota", members.fit)
-    yield members
-    for task in members.tasks.values():
+    monkeypatch.setattr(quota, "fitting_quota", keepers.fit)
+    yield keepers
+    for task in keepers.tasks.values():
         task.cancel()
-    await asyncio.gather(*members.tasks.values(), return_exceptions=True)
-    await world.close()
+    await asyncio.gather(*keepers.tasks.values(), return_exceptions=True)
 
 
-async def test_default_quota_fits_a_majority_of_the_voters(members: Members) -> None:
-    await members.start(a=3000, b=1000, c=2000)
+async def test_default_quota_fits_a_majority_of_the_voters(keepers: Keepers) -> None:
+    await keepers.start(a=3000, b=1000, c=2000)
     await until(
-        lambda: all(replica_of(each).state.fitting_quota for each in members.groups.values())
+        lambda: all(replica_of(each).state.fitting_quota for each in keepers.groups.values())
     )
-    assert (await KV(members.groups["a"]).usage()).quota == 0, "an empty store gets no command"
-    await members.put()
-    assert await members.quota() == 2000
-    applied = max(each.applied for each in members.groups.values())
-    assert await members.quota() == 2000
-    assert max(each.applied for each in members.groups.values()) == applied, "nobody takes turns"
-    members.fits["b"] = 9000
-    assert await members.quota() == 3000
-    await members.stop("b")
-    assert await members.quota() == 3000, "the missing voter may still have more"
-    members.fits.update(a=1000, c=1500)
-    assert await members.quota() == 1500
+    assert (await KV(keepers.groups["a"]).usage()).quota == 0, "an empty store gets no command"
+    await keepers.put()
+    assert await keepers.quota() == 2000
+    applied = max(each.applied for each in keepers.groups.values())
+    assert await keepers.quota() == 2000
+    assert max(each.applied for each in keepers.groups.values()) == applied, "nobody takes turns"
+    keepers.fits["b"] = 9000
+    assert await keepers.quota() == 3000
+    await keepers.stop("b")
+    assert await keepers.quota() == 3000, "the missing voter may still have more"
+    keepers.fits.update(a=1000, c=1500)
+    assert await keepers.quota() == 1500
 
 
-async def test_small_member_that_comes_and_goes_changes_no_quota(members: Members) -> None:
-    await members.start(a=9000, b=9000, c=9000)
-    await members.put()
-    await members.start(laptop=100)
-    assert await members.quota() == 9000
-    await members.stop("laptop")
-    assert await members.quota() == 9000
+async def test_small_member_that_comes_and_goes_changes_no_quota(keepers: Keepers) -> None:
+    await keepers.start(a=9000, b=9000, c=9000)
+    await keepers.put()
+    await keepers.start(laptop=100)
+    assert await keepers.quota() == 9000
+    await keepers.stop("laptop")
+    assert await keepers.quota() == 9000
 
 
-async def test_majority_of_embedded_voters_has_no_default_quota(members: Members) -> None:
-    await members.start(a=None, b=None, sidecar=100)
-    await members.put()
-    assert await members.quota() == 0
+async def test_majority_of_embedded_voters_has_no_default_quota(keepers: Keepers) -> None:
+    await keepers.start(a=None, b=None, sidecar=100)
+    await keepers.put()
+    assert await keepers.quota() == 0
 
 
 @needs_linux("the limits of memory")
