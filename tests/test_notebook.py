@@ -1,4 +1,7 @@
-"""A cell that defines a machine, starts a node and joins a group can be run again after closing them."""
+"""A cell that defines a machine, starts a node and joins a group can be run again after closing them.
+
+These steps are the subject, so the tests take them without the harness.
+"""
 
 from __future__ import annotations
 

@@ -21,7 +21,6 @@ from mosaik import (
     IndexOf,
     Machine,
     MosaikError,
-    Network,
     Table,
     TaskRun,
     command,
@@ -34,7 +33,9 @@ from mosaik.machines import register_type
 from mosaik.state import StateReader
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error, server_sent_events
-from tests.client.member import ALONE, KEY
+from tests.cli.project import EMBEDDED
+from tests.support.fakes import KEY
+from tests.support.members import Members, Settings
 
 T = TypeVar("T")
 MARK = "MARKED"
@@ -241,6 +242,7 @@ def leaks_in(outputs: dict[str, str]) -> dict[str, str]:
 
 @pytest.mark.real_time
 async def test_no_output_shows_a_secret_from_any_kind_of_place(
+    members: Members,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -257,39 +259,38 @@ async def test_no_output_shows_a_secret_from_any_kind_of_place(
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setitem(sys.modules, "bank", sys.modules[__name__])
     KEY.write_file("group.key")
-    async with Network("app", data_dir="node") as network:
-        Path("mosaik.toml").write_text(
-            f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
-            '[group]\nkey_file = "group.key"\nmachine = "bank:Bank"\n'
-        )
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        group = builder.with_state_machine(Bank()).with_log_storage("sqlite").join()
-        await group.when().online()
-        await run("execute fill")
-        await group.execute(Bank.add(1, login_for("argument")))
-        packed = [Packed(text("argument"), login_for("nested-argument"))]
+    member = await members.add(**EMBEDDED | Settings(directory=Path("node")))
+    Path("mosaik.toml").write_text(
+        f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
+        '[group]\nkey_file = "group.key"\nmachine = "bank:Bank"\n'
+    )
+    group = await member.start(machine=Bank, storage="sqlite")
+    await run("execute fill")
+    await group.execute(Bank.add(1, login_for("argument")))
+    packed = [Packed(text("argument"), login_for("nested-argument"))]
+    await group.execute(Bank.renew(text("argument"), packed, Pin(text("argument"))))
+    for number, call in enumerate(refused_calls()):
+        with pytest.raises(MosaikError) as raised:
+            await group.execute(call)
+        error = raised.value
+        outputs[f"error {number}"] = f"{error!r} {error.__cause__} {http_error(error)}"
+    body = server_sent_events(watch(group, since=0), duration=0.05)
+    outputs["events"] = b"".join([each async for each in body]).decode()
+    async with asyncio.timeout(60):
+        while "task_failed" not in {getattr(it, "event", "") for it in caplog.records}:
+            await asyncio.sleep(0.01)
+    for line in ("query all_tokens", "task list", "task list --json", "timer list --json"):
+        await run(line)
+    await run("query check", status=1)
+    await run("execute add", json.dumps({"key": 5, "login": {"token": [MARK]}}), status=2)
+    await run("status --json")
+    await run("state export online --format jsonl")
+    await group.backup("backup")
+    # The second snapshot covers entries that stay in the log, and that a dump does not replay.
+    for _ in range(2):
         await group.execute(Bank.renew(text("argument"), packed, Pin(text("argument"))))
-        for number, call in enumerate(refused_calls()):
-            with pytest.raises(MosaikError) as raised:
-                await group.execute(call)
-            error = raised.value
-            outputs[f"error {number}"] = f"{error!r} {error.__cause__} {http_error(error)}"
-        body = server_sent_events(watch(group, since=0), duration=0.05)
-        outputs["events"] = b"".join([each async for each in body]).decode()
-        async with asyncio.timeout(60):
-            while "task_failed" not in {getattr(it, "event", "") for it in caplog.records}:
-                await asyncio.sleep(0.01)
-        for line in ("query all_tokens", "task list", "task list --json", "timer list --json"):
-            await run(line)
-        await run("query check", status=1)
-        await run("execute add", json.dumps({"key": 5, "login": {"token": [MARK]}}), status=2)
-        await run("status --json")
-        await run("state export online --format jsonl")
-        await group.backup("backup")
-        # The second snapshot covers entries that stay in the log, and that a dump does not replay.
-        for _ in range(2):
-            await group.execute(Bank.renew(text("argument"), packed, Pin(text("argument"))))
-            await group.snapshot()
+        await group.snapshot()
+    await member.stop()
     await run("log dump sqlite --data-dir node --json")
     assert '"pruned": true' in outputs["log dump sqlite --data-dir node --json"]
     attributes = [each.name for each in StateReader("backup").state().attributes()]
@@ -346,14 +347,15 @@ def release(*, exclude: bool) -> Any:
     return Accounts
 
 
-async def test_release_that_excludes_a_field_hides_it_in_the_stored_rows(tmp_path: Path) -> None:
+async def test_release_that_excludes_a_field_hides_it_in_the_stored_rows(
+    members: Members, tmp_path: Path
+) -> None:
     rows: list[Any] = []
     for key, machine in enumerate([release(exclude=False), release(exclude=True)]):
-        async with Network("app", data_dir=tmp_path / "node") as network:
-            builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-            group = builder.with_state_machine(machine()).with_log_storage("sqlite").join()
-            await group.when().online()
-            await group.execute(machine.add(key, b"d"))
-            await group.backup(tmp_path / f"{key}")
+        member = await members.add(**EMBEDDED | Settings(directory=tmp_path / "node"))
+        group = await member.start(machine=machine, storage="sqlite")
+        await group.execute(machine.add(key, b"d"))
+        await group.backup(tmp_path / f"{key}")
+        await member.stop()
         rows += [it.fields for _, it in StateReader(tmp_path / f"{key}").state().rows("accounts")]
     assert rows == [{"digest": "d"}, {}, {}]

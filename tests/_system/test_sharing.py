@@ -5,13 +5,14 @@ from threading import Timer
 
 import pytest
 
-from mosaik import ConsensusConfig, GroupKey, Network
+from mosaik import ConsensusConfig
 from mosaik.machines import Counter
+from tests.support.members import Members
 
 
 @pytest.mark.real_time
 async def test_node_runs_while_each_renamed_file_is_being_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replace = Path.replace
     readers: dict[Path, Timer] = {}
@@ -24,12 +25,11 @@ async def test_node_runs_while_each_renamed_file_is_being_read(
 
     monkeypatch.setattr(Path, "replace", replace_while_read)
     alone = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
-    async with Network("app", data_dir=tmp_path) as network:
-        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(alone)
-        async with builder.with_state_machine(Counter()).with_log_storage("sqlite").join() as group:
-            await group.when().online()
-            await group.execute(Counter.Increment(1))
-            await group.snapshot()
+    member = await members.start(network={}, consensus=alone)
+    group = member.group
+    await group.execute(Counter.Increment(1))
+    await group.snapshot()
+    await member.stop()
     for reader in readers.values():
         reader.join()
     assert len(readers) >= 3  # the watermark, the manifest and the snapshot

@@ -6,20 +6,20 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from threading import Event
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from mosaik import ConsensusConfig, GroupKey, Network
+from mosaik import ConsensusConfig, Network
 from mosaik._util import gil
 from mosaik._util.gil import Delay, LockSharer
 from mosaik._util.loops import run_in_thread, run_io
 from mosaik.machines import Counter
 from mosaik.storage.snapshots.stalls import StallWatch
 from mosaik.storage.writer import Worker
+from tests.support.members import Members
 
 pytestmark = pytest.mark.real_time
 
@@ -154,7 +154,7 @@ async def test_open_node_gives_pauses_to_threads_that_it_does_not_wait_for(pause
 
 
 async def test_group_gives_starved_writer_pauses_and_reports_delay(
-    paused: Event, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    members: Members, paused: Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gil, "_BACKGROUND_INTERVAL", 3600)
     interval, commit = sys.getswitchinterval(), Worker.commit
@@ -165,21 +165,21 @@ async def test_group_gives_starved_writer_pauses_and_reports_delay(
         commit(worker, writes)
 
     config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
-    async with Network("busy", data_dir=tmp_path, listen="127.0.0.1:0") as network:
-        builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
-        async with builder.with_state_machine(Counter()).with_log_storage("sqlite").join() as group:
-            await group.execute(Counter.Increment(1), timeout=60)
-            with monkeypatch.context() as patch:
-                patch.setattr(Worker, "commit", starved_commit)
-                await group.execute(Counter.Increment(1), timeout=60)
-            assert set(outcomes) == {True}
-            for delay, code in (
-                (Delay("callbacks", 0.03), "loop_delayed"),
-                (Delay("threads", 0.03), "threads_delayed"),
-            ):
-                monkeypatch.setattr(LockSharer, "delay", delay)
-                [found] = [each for each in (await group.inspect()).problems if each.code == code]
-                assert "30 ms" in found.message
-                assert "`mosaik node -- COMMAND`" in found.remedy
+    member = await members.join(network={}, consensus=config)
+    group = member.group
+    await group.execute(Counter.Increment(1), timeout=60)
+    with monkeypatch.context() as patch:
+        patch.setattr(Worker, "commit", starved_commit)
+        await group.execute(Counter.Increment(1), timeout=60)
+    assert set(outcomes) == {True}
+    for delay, code in (
+        (Delay("callbacks", 0.03), "loop_delayed"),
+        (Delay("threads", 0.03), "threads_delayed"),
+    ):
+        monkeypatch.setattr(LockSharer, "delay", delay)
+        [found] = [each for each in (await group.inspect()).problems if each.code == code]
+        assert "30 ms" in found.message
+        assert "`mosaik node -- COMMAND`" in found.remedy
+    await member.stop()
     assert sys.getswitchinterval() == interval
     assert not gil.sharer_of(asyncio.get_running_loop())._outstanding

@@ -11,13 +11,12 @@ from types import ModuleType
 
 import pytest
 
-from mosaik import Client, Network
 from mosaik._util.loops import new_event_loop, require_loop
 from mosaik.collections import Cell
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter
-from mosaik.transport import MemoryHub
 from tests.support.fakes import KEY, fast
+from tests.support.members import SERVING, Members, Settings
 
 ALONE = fast(bootstrap_expect=1, bootstrap_delay=0.01)
 ADD = Counter.Increment(1)
@@ -30,55 +29,49 @@ def run_on_new_loop(call: Callable[[], Awaitable[object]]) -> None:
     asyncio.run(main())
 
 
-async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usable() -> None:
-    async with Network("test", transport=MemoryHub().bind) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        async with (
-            builder.with_state_machine(Counter()).join() as group,
-            Cell.writer(network, "cell", int, key=KEY, consensus=ALONE) as cell,
-        ):
-            at_once: list[Callable[[], Awaitable[object]]] = [
-                lambda: group.execute(ADD),
-                lambda: group.feed(ADD),
-                lambda: group.query(Counter.Value()),
-                lambda: group.when().offline(),
-                lambda: cell.when().updated(),
-            ]
-            when_awaited: list[Callable[[], Awaitable[object]]] = [
-                *(group.inspect, group.close),
-                *(cell.sync, cell.wait, cell.close),
-                lambda: cell.set(5),
-            ]
-            calls: list[Callable[[], object]] = [*at_once]
-            calls += (partial(run_on_new_loop, call) for call in at_once + when_awaited)
-            for call in calls:
-                with pytest.raises(ConfigError, match="run_coroutine_threadsafe"):
-                    await asyncio.to_thread(call)
+async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usable(
+    members: Members,
+) -> None:
+    member = await members.join(**SERVING | Settings(consensus=ALONE))
+    group = member.group
+    async with Cell.writer(member.network, "cell", int, key=KEY, consensus=ALONE) as cell:
+        at_once: list[Callable[[], Awaitable[object]]] = [
+            lambda: group.execute(ADD),
+            lambda: group.feed(ADD),
+            lambda: group.query(Counter.Value()),
+            lambda: group.when().offline(),
+            lambda: cell.when().updated(),
+        ]
+        when_awaited: list[Callable[[], Awaitable[object]]] = [
+            *(group.inspect, group.close),
+            *(cell.sync, cell.wait, cell.close),
+            lambda: cell.set(5),
+        ]
+        calls: list[Callable[[], object]] = [*at_once]
+        calls += (partial(run_on_new_loop, call) for call in at_once + when_awaited)
+        for call in calls:
+            with pytest.raises(ConfigError, match="run_coroutine_threadsafe"):
+                await asyncio.to_thread(call)
 
-            assert (await group.execute(ADD)).result == 1
-            loop = asyncio.get_running_loop()
-            bridged = await asyncio.to_thread(
-                lambda: asyncio.run_coroutine_threadsafe(cell.set(1), loop).result(20)
-            )
-            assert (bridged, cell.get()) == (None, 1)
-
-
-async def test_client_refuses_calls_from_another_thread() -> None:
-    hub = MemoryHub()
-    async with Network("test", transport=hub.bind) as network:
-        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
-        client = Client(
-            "test", bootstrap=network.addresses, key=KEY, machine=Counter(), transport=hub.bind
+        assert (await group.execute(ADD)).result == 1
+        loop = asyncio.get_running_loop()
+        bridged = await asyncio.to_thread(
+            lambda: asyncio.run_coroutine_threadsafe(cell.set(1), loop).result(20)
         )
-        async with builder.with_state_machine(Counter()).join(), client:
-            calls: list[Callable[[], object]] = [
-                lambda: client.execute(ADD),
-                lambda: run_on_new_loop(client.close),
-            ]
-            for call in calls:
-                with pytest.raises(ConfigError, match="outside the event loop"):
-                    await asyncio.to_thread(call)
-            assert (await client.execute(ADD)).result == 1
+        assert (bridged, cell.get()) == (None, 1)
+
+
+async def test_client_refuses_calls_from_another_thread(members: Members) -> None:
+    member = await members.join(**SERVING | Settings(consensus=ALONE))
+    async with member.client(Counter()) as client:
+        calls: list[Callable[[], object]] = [
+            lambda: client.execute(ADD),
+            lambda: run_on_new_loop(client.close),
+        ]
+        for call in calls:
+            with pytest.raises(ConfigError, match="outside the event loop"):
+                await asyncio.to_thread(call)
+        assert (await client.execute(ADD)).result == 1
 
 
 def test_call_between_two_runs_of_the_loop_is_allowed() -> None:

@@ -25,6 +25,7 @@ from mosaik.machines import Counter
 from mosaik.transport import Identity
 from tests.planting import edits
 from tests.platforms import needs_linux, needs_posix
+from tests.support.members import Members, Settings
 from tests.waiting import until
 
 pytestmark = pytest.mark.real_time
@@ -89,15 +90,14 @@ def node(directory: Path, timeout: float = FOREVER, **more: Any) -> Network:
     return Network("test", data_dir=directory, predecessor_timeout=timeout, **more)
 
 
-def join(network: Network, store: Path) -> Any:
-    builder = network.groups().with_key(GroupKey.generate()).with_state_machine(Counter())
-    builder = builder.with_consensus_config(ConsensusConfig(bootstrap_delay=0.01))
-    return builder.with_log_storage(f"sqlite:///{store.as_posix().lstrip('/')}").join()
+def stored_in(store: Path) -> Settings:
+    url = f"sqlite:///{store.as_posix().lstrip('/')}"
+    return Settings(storage=url, consensus=ConsensusConfig(bootstrap_delay=0.01))
 
 
 @pytest.mark.slow
 async def test_node_waits_for_directory_ports_and_store_with_one_log_line(
-    tmp_path: Path, refusals: list[str], caplog: pytest.LogCaptureFixture
+    members: Members, tmp_path: Path, refusals: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     pytest.importorskip("mosaik.monitoring.server")
     pytest.importorskip("mosaik.etcd.server")
@@ -106,8 +106,10 @@ async def test_node_waits_for_directory_ports_and_store_with_one_log_line(
 
     async def serve() -> int:
         network = node(tmp_path, monitoring=monitoring, etcd=etcd, listen=listen)
-        async with network, join(network, tmp_path / "log.db") as group:
-            await group.when().online()
+        async with network:
+            group = (
+                await members.start(**stored_in(tmp_path / "log.db") | Settings(host=network))
+            ).group
             return int((await group.execute(Counter.Increment(1))).result)
 
     with holding(tmp_path / "lock", *ports, tmp_path / "log.db.lock") as predecessor:
@@ -141,21 +143,29 @@ def test_invalid_timeout_is_refused(tmp_path: Path, timeout: Any) -> None:
         node(tmp_path, timeout)
 
 
-async def test_store_gets_no_new_deadline(tmp_path: Path, refusals: list[str]) -> None:
+async def test_store_gets_no_new_deadline(
+    members: Members, tmp_path: Path, refusals: list[str]
+) -> None:
     with holding(tmp_path / "log.db.lock") as predecessor:
         async with node(tmp_path, 0.2) as network:
             await asyncio.sleep(0.25)
-            async with join(network, tmp_path / "log.db") as group:
-                with pytest.raises(GroupTerminated, match=f"process {predecessor.pid}") as ended:
-                    await group.when().online()
+            group = (
+                await members.join(**stored_in(tmp_path / "log.db") | Settings(host=network))
+            ).group
+            with pytest.raises(GroupTerminated, match=f"process {predecessor.pid}") as ended:
+                await group.when().online()
     assert isinstance(ended.value.__cause__, StorageLocked)
     assert len(refusals) == 1
 
 
-async def test_node_closes_while_its_group_waits(tmp_path: Path, refusals: list[str]) -> None:
+async def test_node_closes_while_its_group_waits(
+    members: Members, tmp_path: Path, refusals: list[str]
+) -> None:
     with holding(tmp_path / "log.db.lock"):
-        async with node(tmp_path) as network, join(network, tmp_path / "log.db"):
+        async with node(tmp_path) as network:
+            member = await members.join(**stored_in(tmp_path / "log.db") | Settings(host=network))
             await until(lambda: refusals)
+            await member.stop()
 
 
 async def test_cancelled_wait_releases_the_directory(tmp_path: Path, refusals: list[str]) -> None:

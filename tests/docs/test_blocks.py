@@ -1,4 +1,7 @@
-"""Every Python block of the documentation runs, in the order of its page, in an empty directory."""
+"""Every Python block of the documentation runs, in the order of its page, in an empty directory.
+
+That code sets up its groups itself, without the harness.
+"""
 
 from __future__ import annotations
 

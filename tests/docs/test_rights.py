@@ -1,4 +1,7 @@
-"""The guides' code keeps out whom they say it does."""
+"""The guides' code keeps out whom they say it does.
+
+It runs on the tools of `mosaik.testing`, as a reader's own tests would, and not on the harness.
+"""
 
 import json
 import re

@@ -7,15 +7,15 @@ from uuid import UUID, uuid4
 import attrs
 import pytest
 
-from mosaik import ConfigError, Machine, Network, Since, command
+from mosaik import ConfigError, Machine, Since, command
 from mosaik.collections import Dict
 from mosaik.coordination import watch
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
 from mosaik.testing import MachineHarness
-from mosaik.transport import MemoryHub
 from tests.blocking.support import ALONE, KEY
 from tests.state_machine.values.holders import holding, machine_with, restored
+from tests.support.members import SERVING, Members, Settings
 
 T = TypeVar("T")
 
@@ -66,26 +66,27 @@ def sent(of: Any, value: Any) -> Any:
     return codec.decode(codec.encode_checked(value))
 
 
-async def test_value_arrives_in_commands_results_events_streams_and_collections() -> None:
+async def test_value_arrives_in_commands_results_events_streams_and_collections(
+    members: Members,
+) -> None:
     line = Line("tea", cost=3)
     harness = MachineHarness(Cart)
     assert [harness.execute(Cart.add(line)) for _ in range(2)] == [[line]] * 2
-    async with Network("attrs", transport=MemoryHub().bind) as node:
-        builder = node.groups().with_key(KEY).with_consensus_config(ALONE)
-        group = builder.with_state_machine(Cart()).join()
-        await group.when().online()
-        assert (await group.execute(Cart.add(line))).result == [line]
-        assert (await anext(watch(group, type=Line, since=0))).value == line
+    member = await members.start(**SERVING | Settings(consensus=ALONE, machine=Cart, key=KEY))
+    node, group = member.network, member.group
+    assert (await group.execute(Cart.add(line))).result == [line]
+    assert (await anext(watch(group, type=Line, since=0))).value == line
 
-        boxes = Dict.writer(node, "boxes", Line, Box[Line], key=KEY, consensus=ALONE)
-        await boxes.insert(line, Box(line))
-        assert dict(boxes) == {line: Box(line)}
+    boxes = Dict.writer(node, "boxes", Line, Box[Line], key=KEY, consensus=ALONE)
+    await boxes.insert(line, Box(line))
+    assert dict(boxes) == {line: Box(line)}
 
-        producer = node.streams().produce(Line, name="lines", key=KEY)
-        consumer = node.streams().consume(Line, name="lines", key=KEY)
-        await producer.when().subscribed()
-        await producer.send(line)
-        assert {await consumer.recv()} == {line}
+    producer = node.streams().produce(Line, name="lines", key=KEY)
+    consumer = node.streams().consume(Line, name="lines", key=KEY)
+    await producer.when().subscribed()
+    await producer.send(line)
+    assert {await consumer.recv()} == {line}
+    await boxes.close()
 
 
 def test_members_of_a_union_arrive_hashable() -> None:

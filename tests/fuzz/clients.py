@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import AsyncExitStack
 from functools import cache
+from pathlib import Path
 from typing import Any, Final
 
 from mosaik.client.connection import connect
@@ -16,10 +16,10 @@ from mosaik.services.server import lanes, operator_protocol, wire
 from mosaik.services.server.outcome_codec import OutcomeCodec, results_codec
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import Link
-from tests.client.member import Member, member
 from tests.fuzz.examples import encodings
 from tests.fuzz.network import CODEC
 from tests.fuzz.target import Target, round_trip
+from tests.support.members import SERVING, Members
 from tests.waiting import turns
 
 __all__ = ["TARGETS"]
@@ -79,17 +79,15 @@ class Victim:
         self.loop = asyncio.new_event_loop()
         self.errors: list[dict[str, Any]] = []
         self.loop.set_exception_handler(lambda _, context: self.errors.append(context))
-        self._stack = AsyncExitStack()
-        self._member: Member = self.loop.run_until_complete(
-            self._stack.enter_async_context(member(Counter()))
-        )
+        self._members = Members(Path(), **SERVING)
+        self._member = self.loop.run_until_complete(self._members.start())
         self._credentials = self._member.client(Counter())._credentials
         self._link: Link | None = None
 
     async def send(self, frame: bytes) -> None:
         node, credentials = self._member, self._credentials
         if self._link is None or self._link.closed:
-            transport = node.hub.bind(credentials.secret, credentials.network)
+            transport = self._members.world.hub.bind(credentials.secret, credentials.network)
             self._link = (await connect(transport, node.network.addresses[0], credentials)).link
             self._link.on_frame = discard
         self._link.send(frame)

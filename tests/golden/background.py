@@ -1,6 +1,8 @@
 """A node with tasks, an index, failed timers, read leases and times with a zone.
 
 Each is once in the snapshot, and once in the log after it.
+
+A recorder sets up its node itself, so that no change to the harness changes a recording.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
 """A node with renamed fields, rows on disk, backfills, periodic and failed tasks, and a purge.
 
 A stopped backfill, a kept command and a pause are each once in the snapshot, and once in the log after it.
+
+A recorder sets up its node itself, so that no change to the harness changes a recording.
 """
 
 import asyncio

@@ -2,6 +2,8 @@
 
 Each group has state in a snapshot, and more in the log after it. So reading it back covers the
 commands, the sessions and the snapshot of each kind of machine.
+
+A recorder sets up its node itself, so that no change to the harness changes a recording.
 """
 
 from __future__ import annotations

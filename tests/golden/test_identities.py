@@ -96,6 +96,7 @@ def test_machine_keeps_its_group_id(machine: Any, digits: str) -> None:
 
 
 async def test_collections_keep_their_group_ids_under_a_rotated_key(tmp_path: Path) -> None:
+    """Collections join their groups themselves, so the harness has no part in it."""
     key = GroupKey.from_file(write_private(tmp_path / "key", _GROUP_KEY))
     config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
     async with Network("golden") as network:

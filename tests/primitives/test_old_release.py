@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik import EncryptionKey, GroupKey, GroupTerminated, Network, Operator
+from mosaik import ConsensusConfig, EncryptionKey, GroupKey, GroupTerminated, Network, Operator
 from mosaik.cli import main
 from mosaik.errors import DialError, LinkClosed, StorageMismatch
 from mosaik.machines import KeyValue
@@ -26,6 +26,7 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.golden import unpack
 from tests.planting import edits
+from tests.support.members import Members, Settings
 from tests.support.probes import discovery_of
 
 STEPS: Final = (
@@ -63,43 +64,57 @@ def assert_steps(message: str) -> None:
     assert not re.search(r"reset|corrupt", message), message
 
 
-async def refusal_of_node(directory: str, storage: str = "sqlite") -> str:
+def golden_node(directory: str) -> Settings:
     key = EncryptionKey.from_file("keys/encryption.key") if directory == "encrypted" else None
-    async with Network("golden", data_dir=directory, encryption_key=key) as network:
-        builder = network.groups().with_key(GroupKey.from_file("keys/group.key"))
-        async with builder.with_state_machine(KeyValue()).with_log_storage(storage).join() as group:
-            with pytest.raises(GroupTerminated) as raised:
-                await group.when().online()
+    return Settings(
+        network={"name": "golden", "encryption_key": key},
+        directory=Path(directory),
+        key=GroupKey.from_file("keys/group.key"),
+        machine=KeyValue,
+        consensus=ConsensusConfig(),
+    )
+
+
+async def refusal_of_node(members: Members, directory: str, storage: str = "sqlite") -> str:
+    member = await members.join(**golden_node(directory) | Settings(storage=storage))
+    group = member.group
+    with pytest.raises(GroupTerminated) as raised:
+        await group.when().online()
+    await member.stop()
     assert isinstance(raised.value.__cause__, StorageMismatch)
     return str(raised.value.__cause__).replace(str(Path.cwd()), "")
 
 
 @pytest.mark.parametrize("lost", ["", "manifest", "sqlite.db", "sqlite.db.watermark", "snapshots"])
 @pytest.mark.parametrize("directory", ["plain", "encrypted"])
-async def test_node_refuses_old_directory_unchanged(directory: str, lost: str) -> None:
+async def test_node_refuses_old_directory_unchanged(
+    members: Members, directory: str, lost: str
+) -> None:
     if lost:
         shutil.move(Path(directory, lost), "lost")
     before = files()
-    assert_steps(await refusal_of_node(directory))
+    assert_steps(await refusal_of_node(members, directory))
     assert files() == before
 
 
 @pytest.mark.parametrize("storage", ["lmdb", "memory"])
-async def test_node_with_another_store_refuses_old_directory_unchanged(storage: str) -> None:
+async def test_node_with_another_store_refuses_old_directory_unchanged(
+    members: Members, storage: str
+) -> None:
     before = files()
-    assert_steps(await refusal_of_node("plain", storage))
+    assert_steps(await refusal_of_node(members, "plain", storage))
     assert files() == before
 
 
 async def test_node_refuses_old_directory_before_it_opens_the_store(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     open_storage = Mock(wraps=registry.open_storage)
     monkeypatch.setattr(store_check, "open_storage", open_storage)
-    await refusal_of_node("plain")
+    await refusal_of_node(members, "plain")
     assert not open_storage.called
     edits(StoreCheck.open, "self._manifest.get(self._identity)", "pass").plant(monkeypatch)
-    await refusal_of_node("plain")
+    await refusal_of_node(members, "plain")
     assert open_storage.called
 
 
@@ -139,15 +154,12 @@ def test_command_refuses_old_data_unchanged(
 @pytest.mark.slow
 @pytest.mark.real_time
 async def test_new_backup_is_not_restored_into_old_directory(
-    capsys: pytest.CaptureFixture[str],
+    members: Members, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with Network("golden", data_dir="new") as network:
-        builder = network.groups().with_key(GroupKey.from_file("keys/group.key"))
-        async with (
-            builder.with_state_machine(KeyValue()).with_log_storage("sqlite").join() as group
-        ):
-            await group.when().online()
-            await group.backup("new.backup")
+    member = await members.start(**golden_node("new"))
+    group = member.group
+    await group.backup("new.backup")
+    await member.stop()
     before = files()
     assert main(["log", "restore", "new.backup", "lmdb", "--data-dir", "plain"]) == 1
     assert_steps(capsys.readouterr().err.replace(str(Path.cwd()), ""))

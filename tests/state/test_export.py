@@ -22,8 +22,8 @@ from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
 from mosaik.schema.model import Schema
 from mosaik.state import State, StateReader
 from mosaik.state.export import table
-from tests.client.member import member
 from tests.platforms import needs_posix
+from tests.support.members import SERVING, Members, Settings
 
 SECRET = pydantic.SecretStr("hunter2")
 AT = datetime(2026, 3, 1, tzinfo=UTC)
@@ -65,11 +65,12 @@ class Shop(Machine, name="shop"):
 
 
 @pytest.fixture
-async def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> StateReader:
+async def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members) -> StateReader:
     monkeypatch.chdir(tmp_path)
-    async with member(Shop()) as node:
-        await node.group.execute_many([Shop.fill(), Shop.tangle()])
-        await node.group.backup("backup")
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    await member.group.execute_many([Shop.fill(), Shop.tangle()])
+    await member.group.backup("backup")
+    await member.stop()
     return StateReader("backup")
 
 
@@ -174,11 +175,15 @@ class Sheet(Machine, name="sheet"):
 
 
 async def test_csv_export_warns_of_formulas_and_keeps_them_exact(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    members: Members,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    async with member(Sheet()) as node:
-        await node.group.backup("backup")
+    member = await members.start(**SERVING | Settings(machine=Sheet))
+    await member.group.backup("backup")
+    await member.stop()
     for format, count in (("jsonl", 0), ("csv", 1)):
         assert main(f"state export {format} --format {format} --from backup --json".split()) == 0
         output, errors = capsys.readouterr()

@@ -20,8 +20,9 @@ from mosaik.errors import ConfigError, CorruptEntry, GroupMismatch, NotRetained,
 from mosaik.machines import KeyValue
 from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
-from tests.client.member import KEY, member, operator_of
 from tests.replica.snapshots.harness import running
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Members, Settings
 
 
 class Color(Enum):
@@ -101,10 +102,14 @@ class Zoo(Machine, name="zoo"):
         self.queue.popleft()
 
 
-async def test_state_shows_everyday_values_and_finds_keys_by_value_or_text() -> None:
-    async with member(Zoo()) as node, operator_of(node) as operator:
-        await node.group.execute(Zoo.fill())
+async def test_state_shows_everyday_values_and_finds_keys_by_value_or_text(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Zoo))
+    async with member.operator() as operator:
+        await member.group.execute(Zoo.fill())
         state = await operator.state()
+    await member.stop()
     assert [to_json(value) for _, value in state.rows("values")] == [shown for _, shown in SAMPLES]
     for key, text in KEYS:
         assert [value for it in (key, text) for _, value in state.rows("keyed", it)] == [text, text]
@@ -116,12 +121,13 @@ async def test_state_shows_everyday_values_and_finds_keys_by_value_or_text() -> 
 
 
 async def test_history_names_callers_and_timers_and_leaves_no_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     credential = KEY.issue("admin", role="operator")
-    async with member(Zoo()) as node, operator_of(node, key=credential) as operator:
-        async with node.client(Zoo(), key=credential) as client:
+    member = await members.start(**SERVING | Settings(machine=Zoo))
+    async with member.operator(key=credential) as operator:
+        async with member.client(Zoo(), key=credential) as client:
             await client.execute(Zoo.enter("ann"))
             await client.execute(Zoo.enter("bob"))
         await asyncio.sleep(2)
@@ -139,12 +145,14 @@ async def test_history_names_callers_and_timers_and_leaves_no_file(
         assert stock == [(5, 4), (4, 3)]
         with pytest.raises(ConfigError, match="it has keyed"):
             await anext(operator.state_history("stok"))
+    await member.stop()
     assert not os.listdir(tmp_path)
 
 
-async def test_state_is_denied_below_the_operator_role() -> None:
+async def test_state_is_denied_below_the_operator_role(members: Members) -> None:
     credential = KEY.issue("app", role="write")
-    async with member(Zoo()) as node, operator_of(node, key=credential) as operator:
+    member = await members.start(**SERVING | Settings(machine=Zoo))
+    async with member.operator(key=credential) as operator:
         with pytest.raises(PermissionDenied):
             await operator.state()
         with pytest.raises(PermissionDenied):
@@ -152,10 +160,13 @@ async def test_state_is_denied_below_the_operator_role() -> None:
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-async def test_state_of_key_value_points_to_its_command(has_snapshot: bool) -> None:
-    async with member(KeyValue()) as node, operator_of(node) as operator:
+async def test_state_of_key_value_points_to_its_command(
+    members: Members, has_snapshot: bool
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    async with member.operator() as operator:
         if has_snapshot:
-            await node.group.snapshot()
+            await member.group.snapshot()
         with pytest.raises(GroupMismatch, match="mosaik kv"):
             await operator.state()
 

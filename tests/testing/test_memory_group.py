@@ -1,4 +1,7 @@
-"""`MemoryGroup`, and a breakpoint in one of its commands."""
+"""`MemoryGroup`, and a breakpoint in one of its commands.
+
+`MemoryGroup` is itself a way to run a group, so these tests do without the harness.
+"""
 
 import asyncio
 import bdb

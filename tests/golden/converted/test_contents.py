@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 import mosaik.machines
-from mosaik import Client, ConsensusConfig, Group, Network, TooManyKeys
+from mosaik import ConsensusConfig, TooManyKeys
 from mosaik.coordination import watch
 from mosaik.errors import (
     CommandFailed,
@@ -22,7 +22,7 @@ from mosaik.errors import (
     RejectionUnavailable,
     ResultUnavailable,
 )
-from mosaik.machines import Counter, KeyValue, StateMachine
+from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.machines.machine.sweeps import planning
 from mosaik.replica.apply.versions.deferral import Deferrals
@@ -52,6 +52,7 @@ from tests.golden.converted.machines import (
     key_of,
 )
 from tests.planting import edits
+from tests.support.members import AnyGroup, AnyMachine, Member, Members, Settings
 
 #: A plain machine gets a zoned time as its instant, in both releases.
 NIGHT_IN_UTC: Final = NIGHT.astimezone(UTC)
@@ -63,8 +64,6 @@ ACKNOWLEDGED: Final = 18
 #: The Unix time at which they had stopped.
 STOPPED_AT: Final = 1_798_811_786
 
-AnyGroup = Group[Any, Any, Any]
-
 
 @pytest.fixture(autouse=True)
 def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,33 +72,25 @@ def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def restored_node(*, are_timers_due: bool = True) -> AsyncGenerator[Network]:
+async def restored_node(members: Members, *, are_timers_due: bool = True) -> AsyncGenerator[Member]:
     """Start the restored node while its idempotency keys are valid, whatever the date is today."""
     now = time.time
     shift = STOPPED_AT + (2 * DELAY if are_timers_due else 0) - now()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(time, "time", lambda: now() + shift)
         patch.setattr(time, "time_ns", lambda: int((now() + shift) * 1e9))
-        async with Network(NETWORK, data_dir="converted") as network:
-            yield network
+        async with members:  # They close before the clock returns to today.
+            yield await members.add(network={"name": NETWORK}, directory=Path("converted"))
 
 
-async def join(
-    network: Network,
-    name: str,
-    machine: StateMachine[Any, Any, Any],
-    config: ConsensusConfig = ALONE,
-) -> AnyGroup:
-    builder = network.groups().with_key(key_of(name)).with_consensus_config(config)
-    group = builder.with_state_machine(machine).with_log_storage("sqlite").join()
-    await group.when().online()
-    return group
+def group_named(name: str, machine: AnyMachine, consensus: ConsensusConfig = ALONE) -> Settings:
+    return Settings(key=key_of(name), machine=machine, consensus=consensus)
 
 
-async def test_acknowledged_writes_stay_with_their_results() -> None:
-    async with restored_node(are_timers_due=False) as network:
-        shop = await join(network, "shop", Shop(), THREE)
-        kv = await join(network, "kv", KeyValue(), THREE)
+async def test_acknowledged_writes_stay_with_their_results(members: Members) -> None:
+    async with restored_node(members, are_timers_due=False) as member:
+        shop = await member.start(**group_named("shop", Shop(), THREE))
+        kv = await member.start(**group_named("kv", KeyValue(), THREE))
         assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()
         for revision, number in enumerate(range(ACKNOWLEDGED), 2):
             item = await kv.query(Get(str(number)))
@@ -130,23 +121,25 @@ async def open_shop(shop: AnyGroup) -> list[tuple[str, str]]:
     return sorted(await shop.query(Shop.all_notes()))
 
 
-async def test_each_timer_and_task_runs_once_with_its_zone() -> None:
-    async with restored_node() as network:
-        shop = await join(network, "shop", Shop(), THREE)
+async def test_each_timer_and_task_runs_once_with_its_zone(members: Members) -> None:
+    async with restored_node(members) as member:
+        shop = await member.start(**group_named("shop", Shop(), THREE))
         assert len(await shop.tasks.list(state="failed")) == 4
         assert await open_shop(shop) == expected_notes()
         assert (await shop.query(Shop.indexed()))[0].stamp == repr(NIGHT)
 
 
 @pytest.mark.slow
-async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key() -> None:
-    async with restored_node(are_timers_due=False) as network:
-        shop = await join(network, "shop", Shop(), THREE)
+async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key(
+    members: Members,
+) -> None:
+    async with restored_node(members, are_timers_due=False) as member:
+        shop = await member.start(**group_named("shop", Shop(), THREE))
         assert (shop.settings.read_lease, shop.settings.max_voters) == (0.25, THREE.max_voters)
         assert shop.settings.max_idempotency_keys == 9000
         for name in "early", "late":
             key = key_of("shop").issue(name, role="write")
-            client = Client(NETWORK, bootstrap=network.addresses, key=key, machine=Shop())
+            client = member.client(Shop(), key=key)
             with pytest.raises(MosaikError, match="revoked"):
                 await client.connect()
             await client.close()
@@ -157,18 +150,20 @@ async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key() -> 
 
 
 @pytest.mark.slow
-async def test_empty_member_fetches_the_converted_state() -> None:
-    async with restored_node(are_timers_due=False) as network:
-        first = await join(network, "shop", Shop(), THREE)
-        async with Network(NETWORK, data_dir="second", bootstrap=network.addresses) as other:
-            second = await join(other, "shop", Shop(), THREE)
-            assert await second.query(Shop.indexed()) == await first.query(Shop.indexed())
-            assert await second.timers.list() == await first.timers.list()
+async def test_empty_member_fetches_the_converted_state(members: Members) -> None:
+    async with restored_node(members, are_timers_due=False) as member:
+        first = await member.start(**group_named("shop", Shop(), THREE))
+        other = await members.add(network={"name": NETWORK})
+        second = await other.start(**group_named("shop", Shop(), THREE))
+        assert await second.query(Shop.indexed()) == await first.query(Shop.indexed())
+        assert await second.timers.list() == await first.timers.list()
 
 
-async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_meaning() -> None:
-    async with restored_node() as network:
-        diary = await join(network, "diary", Diary())
+async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_meaning(
+    members: Members,
+) -> None:
+    async with restored_node(members) as member:
+        diary = await member.start(**group_named("diary", Diary()))
         for key in "early", "late":
             assert (await diary.execute(Diary.keep(), idempotency_key=key)).result == ITEM
         with pytest.raises(Taken) as taken:
@@ -178,9 +173,9 @@ async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_mea
         assert await diary.query(Diary.read()) == (sorted(map(repr, TWO_TIMES)), 2 * events)
 
 
-async def test_results_rejections_and_a_deleted_field_keep_their_meaning() -> None:
-    async with restored_node() as network:
-        kiosk = await join(network, "kiosk", Kiosk())
+async def test_results_rejections_and_a_deleted_field_keep_their_meaning(members: Members) -> None:
+    async with restored_node(members) as member:
+        kiosk = await member.start(**group_named("kiosk", Kiosk()))
         tea, sold = Position("tea"), Sold("tea", Kind.SOLD)
         for key, call in ("early", Kiosk.sell(tea, 1, DELAY)), ("late", Kiosk.sell(tea, 10)):
             assert (await kiosk.execute(call, idempotency_key=key)).result == sold
@@ -201,9 +196,9 @@ async def test_results_rejections_and_a_deleted_field_keep_their_meaning() -> No
         assert (await next_event).value == sold
 
 
-async def test_plain_machine_without_snapshots_replays_the_same_commands() -> None:
-    async with restored_node() as network:
-        ledger = await join(network, "ledger", SecondLedger())
+async def test_plain_machine_without_snapshots_replays_the_same_commands(members: Members) -> None:
+    async with restored_node(members) as member:
+        ledger = await member.start(**group_named("ledger", SecondLedger()))
         repeated = await ledger.execute(Booking(NIGHT, LOOKALIKE), idempotency_key="first")
         assert repeated.result == [Booking(NIGHT_IN_UTC, LOOKALIKE)]
         assert [each.text for each in await ledger.query(None)] == [LOOKALIKE, "migrated", "second"]
@@ -211,27 +206,27 @@ async def test_plain_machine_without_snapshots_replays_the_same_commands() -> No
 
 
 @pytest.mark.slow
-async def test_purged_group_keeps_its_keys_and_only_the_later_results() -> None:
-    async with restored_node() as network:
-        shop = await join(network, "purged", Shop())
+async def test_purged_group_keeps_its_keys_and_only_the_later_results(members: Members) -> None:
+    async with restored_node(members) as member:
+        shop = await member.start(**group_named("purged", Shop()))
         with pytest.raises(OutcomeUnknown):  # 0.12.0 did not keep whether it was rejected.
             await shop.execute(Shop.place(1, NIGHT), idempotency_key="before")
         assert (await shop.execute(Shop.place(2, NIGHT), idempotency_key="after")).result.count == 2
         assert await open_shop(shop) == [it for it in expected_notes() if it[0].startswith("late")]
 
 
-async def test_group_in_memory_keeps_the_keys_of_its_leases() -> None:
-    async with restored_node(are_timers_due=False) as network:
-        kv = await join(network, "memory", KeyValue())
+async def test_group_in_memory_keeps_the_keys_of_its_leases(members: Members) -> None:
+    async with restored_node(members, are_timers_due=False) as member:
+        kv = await member.start(**group_named("memory", KeyValue()))
         assert await kv.query(Get("early")) is not None
         assert await kv.query(Get("late")) is not None
 
 
-async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit() -> None:
-    async with restored_node(are_timers_due=False) as network:
-        group = await join(network, "keys", Counter())
+async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit(members: Members) -> None:
+    async with restored_node(members, are_timers_due=False) as member:
+        group = await member.start(**group_named("keys", Counter()))
         credential = key_of("keys").issue("web", role="write")
-        web = Client(NETWORK, bootstrap=network.addresses, key=credential, machine=Counter())
+        web = member.client(Counter(), key=credential)
         async with web:
             for number in range(1, 11):
                 repeat = await web.execute(Counter.Increment(1), idempotency_key=str(number))
@@ -242,9 +237,9 @@ async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit() -> None:
 
 
 @pytest.mark.slow
-async def test_repeat_after_a_later_purge_learns_whether_it_was_rejected() -> None:
-    async with restored_node(are_timers_due=False) as network:
-        kiosk = await join(network, "kiosk", Kiosk())
+async def test_repeat_after_a_later_purge_learns_whether_it_was_rejected(members: Members) -> None:
+    async with restored_node(members, are_timers_due=False) as member:
+        kiosk = await member.start(**group_named("kiosk", Kiosk()))
         await kiosk.purge()
         with pytest.raises(ResultUnavailable):
             await kiosk.execute(Kiosk.sell(Position("tea"), 1, DELAY), idempotency_key="early")
@@ -254,7 +249,7 @@ async def test_repeat_after_a_later_purge_learns_whether_it_was_rejected() -> No
 
 @pytest.mark.slow
 async def test_query_waits_while_a_large_index_is_built_again(
-    monkeypatch: pytest.MonkeyPatch,
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failed: list[object] = []
     on_query_failed = Deferrals.on_query_failed
@@ -266,7 +261,7 @@ async def test_query_waits_while_a_large_index_is_built_again(
     monkeypatch.setattr(Deferrals, "on_query_failed", note)
     edits(planning.index_sweeps, "needs_slices(rows, source)", "True").plant(monkeypatch)
     edits(planning.start_sweeps, "now_ms + 1,", "now_ms + 1000,").plant(monkeypatch)
-    async with restored_node(are_timers_due=False) as network:
-        shop = await join(network, "shop", Shop(), THREE)
+    async with restored_node(members, are_timers_due=False) as member:
+        shop = await member.start(**group_named("shop", Shop(), THREE))
         assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()
     assert failed

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import BatchRejected, Machine, Operator, Rejected, TaskRun, command, query, task
+from mosaik import BatchRejected, Machine, Rejected, TaskRun, command, query, task
 from mosaik.errors import (
     AdditionNotInForce,
     CodecError,
@@ -20,8 +20,8 @@ from mosaik.groups import TaskReport
 from mosaik.machines import Counter
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.state_machine.protocol.error_site import MAX_FRAMES_BYTES, format_frames, is_unexpected
-from tests.client.member import KEY, Member, member
-from tests.support.probes import peer_of
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Member, Members, Settings
 
 OPS = KEY.issue("ops", role="operator")
 
@@ -62,19 +62,21 @@ async def error_of(call: Awaitable[object]) -> MosaikError:
     return raised.value
 
 
-async def failed_tasks(node: Member) -> list[TaskReport]:
-    await node.group.execute(Shop.order())
+async def failed_tasks(member: Member) -> list[TaskReport]:
+    await member.group.execute(Shop.order())
     async with asyncio.timeout(60):
-        while len(await node.group.tasks.list(state="failed")) < 2:
+        while len(await member.group.tasks.list(state="failed")) < 2:
             await asyncio.sleep(0.1)
-    return await node.group.tasks.list()
+    return await member.group.tasks.list()
 
 
-async def test_failed_command_has_its_index_and_only_the_frames_of_the_application() -> None:
-    async with member(Shop()) as node:
-        error = await error_of(node.group.execute(Shop.buy("hunter2")))
-        cause = cause_of(error)
-        assert cause.index == await node.group.execute(Shop.order()) - 1
+async def test_failed_command_has_its_index_and_only_the_frames_of_the_application(
+    members: Members,
+) -> None:
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    error = await error_of(member.group.execute(Shop.buy("hunter2")))
+    cause = cause_of(error)
+    assert cause.index == await member.group.execute(Shop.order()) - 1
     assert cause.frames.count('File "') == cause.frames.count(__file__) == 2
     assert "in buy\n    return look_up(password)" in "".join(traceback.format_exception(error))
     assert "hunter2" not in cause.frames
@@ -82,8 +84,9 @@ async def test_failed_command_has_its_index_and_only_the_frames_of_the_applicati
 
 
 @pytest.mark.parametrize("has_key", [True, False])
-async def test_client_gets_frames_only_with_the_group_key(has_key: bool) -> None:
-    async with member(Shop()) as node, node.client(Shop(), key=KEY if has_key else OPS) as client:
+async def test_client_gets_frames_only_with_the_group_key(members: Members, has_key: bool) -> None:
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    async with member.client(Shop(), key=KEY if has_key else OPS) as client:
         batch = await error_of(client.execute_many([Shop.buy("a"), Shop.buy("b")]))
         assert isinstance(batch, BatchRejected)
         calls: list[Awaitable[object]] = [
@@ -93,48 +96,48 @@ async def test_client_gets_frames_only_with_the_group_key(has_key: bool) -> None
         ]
         for error in [*batch.results, *await asyncio.gather(*map(error_of, calls))]:
             cause = cause_of(error)
-            assert cause.node.startswith(peer_of(node.group).short)
+            assert cause.node.startswith(member.peer.short)
             assert cause.index
             assert ("test_error_site.py" in f"{cause} {error} {vars(error)}") == has_key
 
 
 async def test_query_bug_is_logged_once_a_second_and_a_refusal_never(
-    caplog: pytest.LogCaptureFixture,
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with member(Shop()) as node, node.client(Shop()) as client:
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    async with member.client(Shop()) as client:
         assert (await error_of(client.query(Shop.price("no")))).__cause__ is None
-        assert isinstance(await error_of(node.group.query(Counter.Value())), CodecError)
+        assert isinstance(await error_of(member.group.query(Counter.Value())), CodecError)
         assert "Traceback" not in caplog.text
         await asyncio.gather(*(error_of(client.query(Shop.price())) for _ in range(5)))
         assert caplog.text.count(", in price") == 1
         await asyncio.sleep(1.1)
         with pytest.raises(KeyError, match=r"ran on node .*, at log index \d+"):
-            await node.group.query(Shop.price())
+            await member.group.query(Shop.price())
         assert caplog.text.count(", in price") == 2
 
 
-async def test_operator_gets_the_frames_of_tasks_only_with_the_group_key() -> None:
-    async with member(Shop()) as node:
-        raised, returned = await failed_tasks(node)
-        assert (", in mail" in raised.error_frames, raised.error_index) == (True, None)
-        assert ", in buy" in returned.error_frames
-        assert returned.error_index
-        for key in KEY, OPS:
-            async with Operator(
-                "app", bootstrap=node.network.addresses, key=key, transport=node.hub.bind
-            ) as operator:
-                shown = [
-                    (bool(it.error_node), bool(it.error_frames))
-                    for it in await operator.tasks.list()
-                ]
-                assert shown == [(True, key is KEY)] * 2
-                assert "test_error_site.py" not in repr(await operator.status())
+async def test_operator_gets_the_frames_of_tasks_only_with_the_group_key(members: Members) -> None:
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    raised, returned = await failed_tasks(member)
+    assert (", in mail" in raised.error_frames, raised.error_index) == (True, None)
+    assert ", in buy" in returned.error_frames
+    assert returned.error_index
+    for key in KEY, OPS:
+        async with member.operator(key=key) as operator:
+            shown = [
+                (bool(it.error_node), bool(it.error_frames)) for it in await operator.tasks.list()
+            ]
+            assert shown == [(True, key is KEY)] * 2
+            assert "test_error_site.py" not in repr(await operator.status())
 
 
-async def test_large_backlog_of_tasks_keeps_no_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_backlog_of_tasks_keeps_no_frames(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(lifecycle, "_MAX_SIZE_FOR_FRAMES", 100)
-    async with member(Shop()) as node:
-        assert [it.error_frames for it in await failed_tasks(node)] == ["", ""]
+    member = await members.start(**SERVING | Settings(machine=Shop))
+    assert [it.error_frames for it in await failed_tasks(member)] == ["", ""]
 
 
 def descend(depth: int) -> None:

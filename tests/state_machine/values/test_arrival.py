@@ -35,8 +35,8 @@ from mosaik.machines import register_type
 from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.state_machine.values.shapes import shape_of
 from mosaik.testing import MachineHarness, check_machine
-from tests.client.member import member
 from tests.state_machine.values.bookings import BERLIN, OFFSET, REPEATED, Calendar, Slot
+from tests.support.members import SERVING, Members, Settings
 
 ID: Final = UUID(int=7)
 
@@ -201,11 +201,14 @@ def test_value_passes_commands_timers_queries_rows_and_results_unchanged(name: s
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("name", CASES)
-async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(name: str) -> None:
+async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(
+    members: Members, name: str
+) -> None:
     of, values = CASES[name]
     store = store_of(of)
-    async with member(store()) as node, node.client(store()) as client:
-        for target in (node.group, client):
+    member = await members.start(**SERVING | Settings(machine=store))
+    async with member.client(store()) as client:
+        for target in (member.group, client):
             events = watch(target, type=of, since=0)
             for value in values:
                 applied = await target.execute(store.put("k", value))
@@ -220,15 +223,17 @@ async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(name:
 @pytest.mark.parametrize(
     "value", [REPEATED, {"at": OFFSET, "all": [REPEATED], "n": 1}, {OFFSET: 1}]
 )
-async def test_watcher_without_a_type_gets_a_datetime_with_its_zone(value: Any) -> None:
+async def test_watcher_without_a_type_gets_a_datetime_with_its_zone(
+    members: Members, value: Any
+) -> None:
     class Clock(Machine, name="clock"):
         @command
         def tick(self) -> None:
             self.emit("tick", value)
 
-    async with member(Clock()) as node:
-        await node.group.execute(Clock.tick())
-        assert exactly((await anext(watch(node.group, since=0))).value) == exactly(value)
+    member = await members.start(**SERVING | Settings(machine=Clock))
+    await member.group.execute(Clock.tick())
+    assert exactly((await anext(watch(member.group, since=0))).value) == exactly(value)
 
 
 def test_datetime_in_any_is_refused_unless_it_is_in_utc() -> None:

@@ -15,7 +15,7 @@ from mosaik.encoding.codec import decode_json
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import register_type
 from mosaik.testing import MachineHarness
-from tests.client.member import member
+from tests.support.members import SERVING, Members, Settings
 
 
 def save(array: Any) -> bytes:
@@ -59,9 +59,12 @@ class Sums(Machine, name="sums", events=[Vector]):
         return self.rows["a"]
 
 
-async def test_registered_array_is_an_argument_state_a_result_and_an_event() -> None:
+async def test_registered_array_is_an_argument_state_a_result_and_an_event(
+    members: Members,
+) -> None:
     vector = np.array([1.0, 2.0])
-    async with member(Sums()) as node, node.client(Sums()) as client:
+    member = await members.start(**SERVING | Settings(machine=Sums))
+    async with member.client(Sums()) as client:
         await client.execute(Sums.add(vector), idempotency_key="a")
         with pytest.raises(Rejected):
             await client.execute(Sums.add(-2 * vector))

@@ -11,16 +11,13 @@ import pytest
 from mosaik import (
     BatchRejected,
     ConsensusConfig,
-    Group,
-    GroupKey,
-    Network,
     Rejected,
     query,
 )
 from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.machines.machine.seats import Booking, Guest, Seats, Taken
+from tests.support.members import Members
 
-KEY = GroupKey.generate()
 CONFIG = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
 
 
@@ -31,47 +28,41 @@ class Strict(Seats):
             raise Taken(seat, self.taken[seat])
 
 
-def join(network: Network, machine: Seats, storage: str = "memory") -> Group[Any, Any, Any]:
-    builder = network.groups().with_key(KEY).with_consensus_config(CONFIG)
-    return builder.with_state_machine(machine).with_log_storage(storage).join()
+async def test_rejection_reaches_the_caller_and_the_group_continues(members: Members) -> None:
+    member = await members.start(
+        network={}, directory=None, storage="memory", machine=Strict, consensus=CONFIG
+    )
+    group = member.group
+    await group.execute(Seats.reserve("A1", "ann"))
+    with pytest.raises(Taken, match="A1 is taken") as caught:
+        await group.execute(Seats.reserve("A1", "bob"))
+    assert (caught.value.seat, caught.value.booking) == ("A1", Booking("ann"))
+    with pytest.raises(Taken):
+        await group.query(Strict.require_free("A1"))
+    await group.feed(Seats.reserve("A1", "bob"))
 
-
-async def test_rejection_reaches_the_caller_and_the_group_continues() -> None:
-    async with Network("test") as network, join(network, Strict()) as group:
-        await group.when().online()
-        await group.execute(Seats.reserve("A1", "ann"))
-        with pytest.raises(Taken, match="A1 is taken") as caught:
-            await group.execute(Seats.reserve("A1", "bob"))
-        assert (caught.value.seat, caught.value.booking) == ("A1", Booking("ann"))
-        with pytest.raises(Taken):
-            await group.query(Strict.require_free("A1"))
-        await group.feed(Seats.reserve("A1", "bob"))
-
-        with pytest.raises(BatchRejected, match="1 of 3") as batch:
-            await group.execute_many([Seats.reserve(seat) for seat in ("A2", "A1", "A3")])
-        assert list(map(type, batch.value.results)) == [Booking, Taken, Booking]
-        assert await group.query(Seats.booking("A3")) == Booking("guest")
+    with pytest.raises(BatchRejected, match="1 of 3") as batch:
+        await group.execute_many([Seats.reserve(seat) for seat in ("A2", "A1", "A3")])
+    assert list(map(type, batch.value.results)) == [Booking, Taken, Booking]
+    assert await group.query(Seats.booking("A3")) == Booking("guest")
 
 
 async def test_idempotency_key_repeats_a_rejection_after_a_restart_from_a_snapshot(
-    tmp_path: Path,
+    members: Members,
 ) -> None:
-    async with (
-        Network("test", data_dir=tmp_path) as network,
-        join(network, Seats(), "sqlite") as group,
-    ):
-        await group.execute(Seats.reserve("A1", "ann"))
-        with pytest.raises(Taken):
-            await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
-        await group.execute(Seats.add("A1", extra="after the rejection"))
-        await group.snapshot()
-    async with (
-        Network("test", data_dir=tmp_path) as network,
-        join(network, Seats(), "sqlite") as group,
-    ):
-        with pytest.raises(Taken, match="A1 is taken") as caught:
-            await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
-        assert caught.value.booking == Booking("ann")
+    member = await members.join(network={}, machine=Seats, consensus=CONFIG)
+    group = member.group
+    await group.execute(Seats.reserve("A1", "ann"))
+    with pytest.raises(Taken):
+        await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
+    await group.execute(Seats.add("A1", extra="after the rejection"))
+    await group.snapshot()
+    await member.stop()
+    await member.open()
+    group = member.join()
+    with pytest.raises(Taken, match="A1 is taken") as caught:
+        await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
+    assert caught.value.booking == Booking("ann")
 
 
 class Banned(Rejected):

@@ -26,7 +26,6 @@ from mosaik.errors import (
 )
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
-from mosaik.network import Network
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, Engine, GroupLog, Writer, list_backends, open_storage
 from mosaik.storage.framework.pool import Store
@@ -40,10 +39,9 @@ from mosaik.testing.storage import (
     run_rule,
 )
 from mosaik.testing.storage.registry import Guarantee
-from tests.groups.counters import close_all, settle
-from tests.replica.log.real_stores import join
 from tests.storage.support import PEER, entries, identity
-from tests.support.fakes import KEY, World, fast
+from tests.support.fakes import FAST
+from tests.support.members import Members
 
 
 class Opener:
@@ -219,28 +217,32 @@ def fail_commit(monkeypatch: pytest.MonkeyPatch, faults: dict[str, tuple[str, in
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["sync", "write", "full"])
 async def test_replica_reopens_failed_store_and_continues(
-    fault: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    members: Members,
+    fault: str,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     fail_commit(monkeypatch, {"raft.db": (fault, 9)})
     url = f"sqlite://{tmp_path}/raft.db"
-    async with Network("test", data_dir=tmp_path / "node") as network, join(network, url) as group:
-        await group.when().online()
-        peer = network.peer
-        applied = unknown = 0
-        for _ in range(30):
-            try:
-                await group.execute(Counter.Increment(1))
-                applied += 1
-            except Offline:  # The command was rejected.
-                await group.when().online()
-            except OutcomeUnknown:
-                unknown += 1
-                await group.when().online()
-        assert applied >= 28
-        assert applied <= await group.query(Counter.Value()) <= applied + unknown
+    member = await members.start(network={}, storage=url, consensus=FAST)
+    group = member.group
+    applied = unknown = 0
+    for _ in range(30):
+        try:
+            await group.execute(Counter.Increment(1))
+            applied += 1
+        except Offline:  # The command was rejected.
+            await group.when().online()
+        except OutcomeUnknown:
+            unknown += 1
+            await group.when().online()
+    assert applied >= 28
+    assert applied <= await group.query(Counter.Value()) <= applied + unknown
+    await member.stop()
     failed = [each for each in caplog.messages if "the store failed (1 of 3)" in each]
     assert len(failed) == (fault != "full")
-    store = open_storage(url, peer=peer)
+    store = open_storage(url, peer=member.peer)
     (identity_,) = store.logs()
     assert store.log(identity_).last().index >= applied
     store.close()
@@ -248,36 +250,33 @@ async def test_replica_reopens_failed_store_and_continues(
 
 @pytest.mark.slow
 async def test_three_replicas_agree_after_each_disk_fails(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    members: Members,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    world = World()
-    nodes = [await world.node() for _ in range(3)]
     fail_commit(monkeypatch, {"0": ("sync", 11), "1": ("write", 15), "2": ("full", 13)})
-    groups = [
-        (
-            node.groups.with_key(KEY)
-            .with_state_machine(Counter())
-            .with_log_storage(f"lmdb://{tmp_path}/{number}")
-            .with_consensus_config(fast(bootstrap_expect=3))
-            .join()
-        )
-        for number, node in enumerate(nodes)
-    ]
-    await settle(groups)
+    for number in range(3):
+        await members.add(directory=None, storage=f"lmdb://{tmp_path}/{number}", consensus=FAST)
+    await members.form(3)
+    groups = members.groups
+
+    async def settle() -> None:
+        await asyncio.gather(*(group.when().online() for group in groups))
+        await groups[0].when().leader_elected()
+
     applied = unknown = 0
     for number in range(60):
         try:
             await groups[number % 3].execute(Counter.Increment(1))
             applied += 1
         except Offline:
-            await settle(groups)
+            await settle()
         except OutcomeUnknown:
             unknown += 1
-            await settle(groups)
-    await settle(groups)
+            await settle()
+    await settle()
     values = {await group.query(Counter.Value(), Consistency.STRONG) for group in groups}
     assert len(values) == 1
     assert applied <= values.pop() <= applied + unknown
     assert sum("the store failed (1 of 3)" in each for each in caplog.messages) == 2
-    await close_all(groups)
-    await world.close()
