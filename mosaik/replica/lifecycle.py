@@ -78,8 +78,14 @@ from mosaik.replica.log.earlier_cluster import (
     search_in_turn,
     search_snapshots,
 )
-from mosaik.replica.log.open import OpenedLog, open_corrupt_log, open_log, reporting_stall
-from mosaik.replica.log.repair import discard_covered, repair
+from mosaik.replica.log.open import (
+    CorruptLog,
+    OpenedLog,
+    open_corrupt_log,
+    open_log,
+    reporting_stall,
+)
+from mosaik.replica.log.repair import LogRepair
 from mosaik.replica.log.repair_fetch import RepairFetcher, has_intact_log
 from mosaik.replica.log.shared_server import watch_shared_server
 from mosaik.replica.log.storage_choice import StorageChoice
@@ -211,9 +217,6 @@ class RunningGroup:
         self._sole_store = ""
         #: The corruption that could not be repaired, and the indices that were.
         self._corruption: CorruptEntry | None = None
-        self._repaired: set[int] = set()
-        #: The corrupt entries for which pruning the log up to its snapshot was tried.
-        self._pruned_for: set[int] = set()
         self.opened: OpenedLog | None = None
         """The log, or None while it is not open."""
         #: The log that was opened last. Once closed, it still tells what the replica has acknowledged.
@@ -245,7 +248,16 @@ class RunningGroup:
         self._repair_fetcher = RepairFetcher(
             port.bonds,
             lambda: port.view is not None and has_intact_log(port.view),
-            lambda: port.view.pruned_index if port.view is not None else 0,
+            # Until it has been restored, the snapshot of the pruned entries may turn out to be lost.
+            lambda: min(port.view.pruned_index, self._held_index()) if port.view is not None else 0,
+        )
+        self._repair = LogRepair(
+            port.name,
+            lambda: open_corrupt_log(self.storage, self.config, self.node, self.machine),
+            self._open_archive,
+            self._held_index,
+            self._repair_fetcher,
+            self.stopping,
         )
         self._driver = Driver(
             port,
@@ -368,18 +380,11 @@ class RunningGroup:
 
     async def _try_repair(self, index: int) -> bool:
         """Try to prune a corrupt entry, or repair it from the peers. Return True on success."""
-        if not index or index in self._repaired:
-            return False  # Index 0 is metadata. A repeat means that the disk loses writes.
-        open_store = partial(open_corrupt_log, self.storage, self.config, self.node, self.machine)
-        if index not in self._pruned_for:
-            self._pruned_for.add(index)
-            if await discard_covered(str(self.config), index, open_store):
-                return True
-        fetcher = self._repair_fetcher
-        if not await repair(str(self.config), index, open_store, fetcher, self.stopping):
-            return False
-        self._repaired.add(index)
-        return True
+        return await self._repair.run(index)
+
+    def _held_index(self) -> int:
+        """Return the last index of which this replica could take a snapshot, or 0."""
+        return 0 if self.host.applier.is_suspended else self.host.applier.applied
 
     async def _serve_once(self) -> None:
         """Open the log and serve until asked to stop. A `StorageError` means that the store failed."""
@@ -556,7 +561,7 @@ class RunningGroup:
             )
             await self.page_files.open(opened)
 
-    def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
+    def _open_archive(self, opened: OpenedLog | CorruptLog) -> SnapshotArchive | None:
         if self._archive is None:
             chosen = self.storage.storage
             store = choose_store(

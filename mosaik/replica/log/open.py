@@ -25,7 +25,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import LogId, WriteBatch
+from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.repair_fetch import EntriesCallback
@@ -289,28 +289,25 @@ class CorruptLog:
 
     def __init__(self, writer: Writer, identity: LogIdentity) -> None:
         self._writer = writer
-        self._store = writer.store.shared
+        self.store: Final = writer.store.shared
         self._identity = identity
         self.read_for_repair = partial(_read_for_repair, writer, identity)
+        self.describe = writer.store.describe
+        self.volatile = Capability.KILL_SAFE not in self.describe().capabilities
 
     async def first_corrupt(self, index: int) -> int:
-        return await self._writer.call(partial(self._store.first_corrupt, self._identity, index))
+        return await self._writer.call(partial(self.store.first_corrupt, self._identity, index))
 
-    async def discard_covered(self, index: int) -> bool:
-        """Prune the log up to its snapshot, if that can remove the corruption."""
-        first = await self.first_corrupt(index)
+    async def compaction(self) -> tuple[int, SnapshotRef | None]:
+        return await self._writer.call(partial(self.store.compaction, self._identity.group))
 
-        def discard() -> bool:
-            # The entry that follows the snapshot may be hidden by a corrupt one in its segment.
-            if first > self._store.snapshot_index(self._identity.group) + 1:
-                return False
-            return self._store.discard_covered(self._identity)
-
-        return await self._writer.call(discard)
+    async def discard_covered(self) -> bool:
+        """Prune the log up to its snapshot, and return True if that has changed it."""
+        return await self._writer.call(partial(self.store.discard_covered, self._identity))
 
     async def repair(self, entries: Sequence[Entry[Any]]) -> bool:
         """Write fetched entries back, and return True if that repaired the log."""
-        return await self._writer.call(partial(self._store.repair, self._identity, entries))
+        return await self._writer.call(partial(self.store.repair, self._identity, entries))
 
     async def close(self) -> None:
         await self._writer.close()
@@ -488,6 +485,12 @@ def _mark_faulty(store: Store, identity: LogIdentity, corruption: CorruptEntry) 
     """Mark a corrupt entry and all later ones as faulty. Return True if the log can then be opened."""
     if not corruption.index:
         return False  # Index 0 means corrupt metadata. No peer can restore a lost vote.
+    _, snapshot = store.shared.compaction(identity.group)
+    if snapshot is not None:
+        first = store.shared.first_corrupt(identity, corruption.index)
+        if first <= snapshot.last_included.index:
+            # The store would prune the log. A new error leaves that to a repair, which reads the snapshot.
+            raise CorruptEntry(first, corruption.reason, url=store.shared.url)
     return store.shared.mark_faulty(identity, corruption.index)
 
 

@@ -1,67 +1,156 @@
-"""Repair of a corrupt entry from the other members, before the replica starts on its log."""
+"""Repair of a corrupt entry, before the replica starts on its log.
+
+An entry that the log's snapshot covers is pruned, and any other is fetched from a peer. Pruning also
+removes the intact entries up to the snapshot, so the snapshot is read first. If it is lost, those entries
+may be the last copies. They are then pruned only if the state machine has applied them, or a peer has them.
+"""
 
 import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
-from mosaik.errors import StorageError
+from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageError, StorageMismatch
+from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.replica.log.open import CorruptLog
 from mosaik.replica.log.repair_fetch import MAX_WAIT, RepairFetcher
+from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
 
-async def discard_covered(
-    name: str, index: int, open_store: Callable[[], Awaitable[CorruptLog]]
-) -> bool:
-    """Prune the log up to its snapshot. Return True if that may have removed the corrupt entry."""
-    try:
-        opened = await open_store()
-        try:
-            has_changed = await opened.discard_covered(index)
-        finally:
-            await opened.close()
-    except StorageError:
-        return False  # The next attempt to open the log reports the error.
-    if has_changed:
-        log.warning("%s: entry %d is corrupt; pruned the log up to its snapshot", name, index)
-    return has_changed
+class _Unreadable(NamedTuple):
+    """A snapshot that covers the corrupt entry. ``fault`` is None if its store is failing."""
+
+    last: LogId
+    fault: InvalidSnapshot | SnapshotUnavailable | StorageMismatch | None
 
 
-async def repair(
-    name: str,
-    index: int,
-    open_store: Callable[[], Awaitable[CorruptLog]],
-    fetcher: RepairFetcher,
-    stop: asyncio.Event,
-) -> bool:
-    """Fetch a corrupt entry and its corrupt neighbours, and write them back. Return True on success."""
-    message = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
-    log.warning(message, name, index, MAX_WAIT)
-    try:
-        opened = await open_store()
-    except StorageError:
-        return False  # The next attempt to open the log reports the error.
-    fetcher.reader = opened.read_for_repair
-    repairing = asyncio.create_task(_fetch_and_repair(fetcher, opened, index))
-    tasks = [
-        repairing,
-        *map(asyncio.create_task, (stop.wait(), fetcher.wait_until_timeout())),
-    ]
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if not repairing.done() or isinstance(repairing.exception(), StorageError):
+class LogRepair:
+    """The repairs of one group's log. ``applied`` returns the last index in the machine's state."""
+
+    def __init__(
+        self,
+        name: str,
+        open_store: Callable[[], Awaitable[CorruptLog]],
+        open_archive: Callable[[CorruptLog], SnapshotArchive | None],
+        applied: Callable[[], int],
+        fetcher: RepairFetcher,
+        stop: asyncio.Event,
+    ) -> None:
+        self._name = name
+        self._open_store = open_store
+        self._open_archive = open_archive
+        self._applied = applied
+        self._fetcher = fetcher
+        self._stop = stop
+        # Each remedy is used once for an entry. A repeat means that the disk loses writes.
+        self._fetched: set[int] = set()
+        self._pruned: set[tuple[int, int]] = set()
+
+    async def run(self, index: int) -> bool:
+        """Return True if the log is worth opening again as it is, and False to give the entry up.
+
+        Raises the fault of the snapshot, if giving up would need that snapshot.
+        """
+        if not index:
+            return False  # Index 0 is metadata.
+        outcome = await self._prune(index, self._applied())
+        if outcome is True:
+            return True
+        if index in self._fetched:
             return False
-        repairing.result()
-        log.warning("%s: entry %d was repaired", name, index)
+        try:
+            is_repaired = await self._fetch(index, outcome.last if outcome else None)
+        except StorageError:
+            return False  # The next attempt to open the log reports the error.
+        if is_repaired or outcome is False or self._stop.is_set():
+            return is_repaired
+        covered, fault = outcome
+        if self._fetcher.can_replace(covered.index):
+            return await self._prune(index, covered.index) is True
+        if fault is None:
+            return True
+        if isinstance(fault, StorageMismatch):
+            raise fault
+        raise type(fault)(
+            f"entry {index} is corrupt, no other member has supplied it, and the snapshot that includes "
+            f"it is unusable: {fault}. Nothing was deleted. Put the snapshot back, start the other "
+            "members, or run `mosaik recover repair`"
+        ) from fault
+
+    async def _prune(self, index: int, held: int) -> bool | _Unreadable:
+        """Prune the log up to its snapshot. Return True if that may have removed the corrupt entry.
+
+        The entries up to ``held`` are known to have another copy than the snapshot.
+        """
+        with contextlib.suppress(StorageError):  # The next attempt to open the log reports it.
+            opened = await self._open_store()
+            try:
+                return await self._prune_opened(opened, index, held)
+            finally:
+                await opened.close()
+        return False
+
+    async def _prune_opened(self, opened: CorruptLog, index: int, held: int) -> bool | _Unreadable:
+        first = await opened.first_corrupt(index)
+        pruned, snapshot = await opened.compaction()
+        covered = snapshot.last_included.index if snapshot is not None else 0
+        # The entry that follows the snapshot may be hidden by a corrupt one in its segment.
+        if snapshot is None or first > covered + 1 or (index, covered) in self._pruned:
+            return False
+        if pruned < covered and (unreadable := await self._verify(opened, snapshot)):
+            if first > covered:
+                return False
+            if held < covered:
+                return unreadable
+        if not await opened.discard_covered():
+            return False
+        self._pruned.add((index, covered))
+        log.warning("%s: entry %d is corrupt; pruned the log up to its snapshot", self._name, index)
         return True
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        fetcher.reader = None
-        await opened.close()
+
+    async def _verify(self, opened: CorruptLog, snapshot: SnapshotRef) -> _Unreadable | None:
+        last = snapshot.last_included
+        if (archive := self._open_archive(opened)) is None:
+            return _Unreadable(last, SnapshotUnavailable("this node has no snapshot store"))
+        archive.recheck(snapshot)
+        try:
+            fault = await archive.find_fault(snapshot)
+        except StorageMismatch as error:
+            return _Unreadable(last, error)
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            log.warning("%s: the snapshot store failed: %s", self._name, error)
+            return _Unreadable(last, None)
+        return None if fault is None else _Unreadable(last, fault)
+
+    async def _fetch(self, index: int, covered: LogId | None) -> bool:
+        """Fetch a corrupt entry and its corrupt neighbours, and write them back. Return True on success."""
+        message = "%s: entry %d is corrupt; requesting it from the other members for up to %g s"
+        log.warning(message, self._name, index, MAX_WAIT)
+        opened = await self._open_store()
+        fetcher = self._fetcher
+        fetcher.reader = opened.read_for_repair
+        repairing = asyncio.create_task(_fetch_and_repair(fetcher, opened, index))
+        tasks = [
+            repairing,
+            *map(asyncio.create_task, (self._stop.wait(), fetcher.wait_until_timeout(covered))),
+        ]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            if not repairing.done():
+                return False
+            repairing.result()
+            self._fetched.add(index)
+            log.warning("%s: entry %d was repaired", self._name, index)
+            return True
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            fetcher.reader = None
+            await opened.close()
 
 
 async def _fetch_and_repair(fetcher: RepairFetcher, opened: CorruptLog, index: int) -> None:

@@ -18,6 +18,10 @@ and the leader sends it a snapshot.
 
 Giving up loses nothing. The store keeps the intact entries after the corrupt one, even beyond an
 installed snapshot (`mosaik.storage.framework.batch`), and this replica goes on serving them to its peers.
+
+The exception is an entry that a lost snapshot covers, because giving up prunes the log up to that snapshot.
+The requester then also asks for the snapshot's last entry, and gives up only if a participating peer
+has both.
 """
 
 from __future__ import annotations
@@ -30,6 +34,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from mosaik.consensus import View
 from mosaik.primitives.entry import Entry, join_sealed, split_sealed
+from mosaik.primitives.hard_state import LogId
 from mosaik.replica.bonds.bond import Bond, Bonds
 from mosaik.replica.bonds.wire import RepairRequest, RepairResponse
 from mosaik.storage import SEGMENT_SIZE
@@ -69,8 +74,12 @@ class RepairFetcher:
         self._is_participating = is_participating
         self._pruned_index = pruned_index
         self._first = 0
+        #: The last entry of a lost snapshot that covers the requested one.
+        self._covered = LogId()
         #: The peers that have pruned the requested entry.
         self._have_pruned: WeakSet[Bond] = WeakSet()
+        #: The peers that have supplied or pruned an entry, by the indices that were requested.
+        self._holders: dict[int, WeakSet[Bond]] = {}
         #: When each peer last reported that it is participating.
         self._last_seen: WeakKeyDictionary[Bond, float] = WeakKeyDictionary()
         self._responses: asyncio.Queue[Sequence[Entry[Any]]] = asyncio.Queue(maxsize=16)
@@ -83,12 +92,22 @@ class RepairFetcher:
                 is_pruned = message.first <= self._pruned_index()
                 bond.send(RepairResponse(message.first, b"", is_pruned))
             self._serve(bond, message.first)
-        elif not message.entries:
+            return
+        if message.first in self._holders and self._shows_entry(message):
+            self._holders[message.first].add(bond)
+        if not message.entries:
             self._last_seen[bond] = asyncio.get_running_loop().time()
             if message.is_pruned and message.first == self._first:
                 self._have_pruned.add(bond)
         elif message.first == self._first and not self._responses.full():
             self._responses.put_nowait(split_sealed(message.entries, first=message.first))
+
+    def _shows_entry(self, response: RepairResponse) -> bool:
+        if response.entries and response.first == self._covered.index:
+            # The peer may have an uncommitted entry of another term there.
+            entries: Sequence[Entry[Any]] = split_sealed(response.entries, first=response.first)
+            return entries[0].checksum == self._covered.checksum
+        return bool(response.entries) or response.is_pruned
 
     def _serve(self, bond: Bond, first: int) -> None:
         def on_entries(entries: Sequence[Entry[Any]]) -> None:
@@ -104,10 +123,13 @@ class RepairFetcher:
         The request is repeated indefinitely, because a peer may connect or open its store later.
         """
         self._first, self._responses = first, asyncio.Queue(maxsize=16)
+        self._holders[first] = WeakSet()
         clock = asyncio.get_running_loop().time
         while True:
             for bond in self._bonds:
                 bond.send(RepairRequest(first))
+                if (covered := self._covered.index) > first and bond not in self._holders[covered]:
+                    bond.send(RepairRequest(covered))
             resend_at = clock() + _RESEND_INTERVAL
             while (remaining := resend_at - clock()) > 0:
                 try:
@@ -117,15 +139,28 @@ class RepairFetcher:
                     break
                 yield entries
 
-    async def wait_until_timeout(self) -> None:
+    def _participants(self) -> list[Bond]:
+        recent = asyncio.get_running_loop().time() - _SILENT_INTERVALS * _RESEND_INTERVAL
+        return [bond for bond in self._bonds if self._last_seen.get(bond, -math.inf) >= recent]
+
+    def can_replace(self, covered: int) -> bool:
+        """Return True if a participating peer has the entries from the requested one to ``covered``."""
+        ends = [self._holders.get(index, ()) for index in (self._first, covered)]
+        return any(all(bond in holders for holders in ends) for bond in self._participants())
+
+    async def wait_until_timeout(self, covered: LogId | None = None) -> None:
+        """Return when it is time to give up. ``covered`` is the last entry of a lost snapshot."""
         clock = asyncio.get_running_loop().time
         end, remaining = clock() + MAX_WAIT, PEER_WAIT
         self._have_pruned.clear()
+        self._covered = covered or LogId()
+        self._holders = {self._first: WeakSet(), self._covered.index: WeakSet()}
         while remaining > 0 and clock() < end:
             started_at = clock()
             await asyncio.sleep(_RESEND_INTERVAL)  # Peers respond once per interval.
+            if covered and not self.can_replace(covered.index):
+                continue
             if {bond in self._have_pruned for bond in self._bonds} == {True}:
                 return
-            recent = clock() - _SILENT_INTERVALS * _RESEND_INTERVAL
-            if any(self._last_seen.get(bond, -math.inf) >= recent for bond in self._bonds):
+            if self._participants():
                 remaining -= clock() - started_at

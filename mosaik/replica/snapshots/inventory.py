@@ -79,6 +79,8 @@ class Inventory:
     ) -> None:
         #: The unrecorded snapshots of entries that the log lacked when it was opened.
         self._ahead: list[SnapshotRef] = []
+        #: The snapshots that could not be compared with the log, because their last entry is corrupt.
+        self._unmatched: list[SnapshotRef] = []
         self.archive: Final = archive
         self._policy = policy
         self._checksum_at = checksum_at
@@ -237,6 +239,8 @@ class Inventory:
         with suppress(CorruptEntry):
             is_in_log = index <= index_of(recorded) and await self._checksum_at(index) == checksum
             return is_in_log and index >= self.pruned_index
+        if snapshot not in self._unmatched:
+            self._unmatched.append(snapshot)
         return False
 
     def prune_target(self, new: SnapshotRef) -> int:
@@ -287,6 +291,8 @@ class Inventory:
             ]
             recorded = [] if self.recorded is None else [self.recorded]
             needed = [*recorded, *self.valid, *self._pending, *self._pinned]
+            if self.is_recorded_invalid:
+                needed += self._unmatched  # Each may be the last copy of that entry.
             await self.archive.retain([*needed, *self._ahead], self._clusters)
 
     async def delete_before(self, index: int) -> list[str] | None:

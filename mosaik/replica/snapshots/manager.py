@@ -237,6 +237,7 @@ class SnapshotManager:
         if recorded is not None and recorded in inventory.valid and is_prunable:
             log.warning("%s: the store is full; pruning the log up to index %d", self._name, index)
             self._freed_index = index
+            inventory.archive.recheck(recorded)  # It becomes the only copy on this node's disk.
             self._compact(recorded, index)
             return True
         if view.applicable_index <= index or not self._can_record(view):
@@ -260,6 +261,7 @@ class SnapshotManager:
         index = index_of(recorded) if force else self._prunable(inventory, index_of(recorded))
         if not inventory.pruned_index < index <= self._applier.applied:
             return False
+        inventory.archive.recheck(recorded)
         self._compact(recorded, index)
         await inventory.wait_for_log(
             lambda: inventory.pruned_index >= index or inventory.recorded != recorded

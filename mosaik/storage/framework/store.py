@@ -477,12 +477,12 @@ class EngineStore:
             self._require_usable()
             return self.catalog.find(bytes(group)) is not None
 
-    def snapshot_index(self, group: bytes) -> int:
-        """Return the last index of a log's snapshot, or 0. The log's entries may be corrupt."""
+    def compaction(self, group: bytes) -> tuple[int, SnapshotRef | None]:
+        """Return a log's last pruned index and its snapshot. The log's entries may be corrupt."""
         with self._lock, self.translate_errors():
             self._require_usable()
             metadata = self.catalog.find(bytes(group))
-            return metadata.snapshot.last_included.index if metadata and metadata.snapshot else 0
+            return (metadata.last_pruned.index, metadata.snapshot) if metadata else (0, None)
 
     # -- Used by GroupLog -------------------------------------------------------------------------
 

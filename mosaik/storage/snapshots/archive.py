@@ -160,6 +160,10 @@ class SnapshotArchive:
         """Read a whole snapshot. Raise `InvalidSnapshot` unless it is this group's intact ``ref``."""
         await self._scan(ref.name, ref)
 
+    def recheck(self, ref: SnapshotRef) -> None:
+        """Make `find_fault` read a snapshot in full, until it has found it intact."""
+        self._endings.pop(ref.name, None)
+
     async def find_fault(
         self, ref: SnapshotRef, *, thorough: bool = False, is_replaceable: bool = False
     ) -> InvalidSnapshot | SnapshotUnavailable | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +14,11 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, W
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.position import IndexRange
 from mosaik.storage import Change
+from mosaik.storage.framework.batch import _Draft
 from mosaik.storage.framework.format.segments import HEAD_SIZE
 from mosaik.storage.framework.maintenance import clear_faulty
 from mosaik.storage.framework.store import EngineStore
+from tests.planting import skips
 from tests.storage.framework.stored_log import COUNT, INDEX, LOG, PAYLOAD, StoredLog, stored_entries
 from tests.storage.support import DiskEngine, abandon, end_of, entries, hard, identity, open_disk
 
@@ -518,3 +521,34 @@ def test_offline_repair_restores_entries_kept_beyond_installed_snapshot(tmp_path
     assert (log.get_range(0, 99), log.suspect) == (stored.run[7:], None)
     store.verify(log)
     store.close()
+
+
+def assert_install_keeps_readable_entries(path: Path, per_segment: int, byte: int) -> None:
+    """Try each snapshot from the first corrupt entry on, with each later entry corrupt too."""
+    for second, covered in product(range(6, COUNT + 1), range(5, COUNT)):
+        stored = StoredLog(path / f"{second}-{covered}", per_segment)
+        store = stored.mark_faulty(5, second, byte=byte)
+        later = [each for each in stored.run[covered:] if stored_entries(store, each.index)]
+        store.log(identity()).write(install_at(end_of(stored.run[:covered])))
+        abandon(store)
+        store = stored.open()
+        lost = [each.index for each in later if stored_entries(store, each.index)[:1] != [each]]
+        store.close()
+        assert not lost, (second, covered)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("byte", [PAYLOAD, INDEX, LENGTH])
+@pytest.mark.parametrize("per_segment", [COUNT, 1, 3, 5])
+def test_installed_snapshot_keeps_readable_entries_around_second_corrupt_one(
+    tmp_path: Path, per_segment: int, byte: int
+) -> None:
+    assert_install_keeps_readable_entries(tmp_path, per_segment, byte)
+
+
+def test_planted_bug_that_installs_snapshot_over_whole_log_is_caught(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skips(_Draft.keep_later_entries).plant(monkeypatch)
+    with pytest.raises(AssertionError, match=r"\(6, 5\)"):
+        assert_install_keeps_readable_entries(tmp_path, 1, PAYLOAD)
