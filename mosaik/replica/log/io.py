@@ -6,6 +6,9 @@ A node applies only what its own store holds, so a leader with a slow disk delay
 while the followers commit. A write is *slow* after `slow_write_timeout`. The node reports that, and the
 driver hands leadership over if the followers are much faster. A write is *stalled* after
 `WRITE_STALL_TIMEOUT`. The node then refuses commands.
+
+A blocked event loop also delays a write: the store's thread may lack the interpreter lock, and its outcome
+waits for the loop. So the timeout is counted in ticks of a timer, and a block of any length costs one tick.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ WRITE_STALL_TIMEOUT: Final = 10.0
 _MIN_SLOW_WRITE: Final = 0.5
 #: Seconds for which a slow write is reported if no other write follows.
 _SLOW_REPORT: Final = 60.0
+#: The ticks into which `slow_write_timeout` is divided.
+_TICKS: Final = 4
 
 
 def slow_write_timeout(election_timeout: float) -> float:
@@ -168,18 +173,20 @@ class LogIO:
             timer.cancel()
             self._on_refused(sequence)
 
-    def _watch(self, started_at: float, since: float) -> None:
-        due = since + slow_write_timeout(self._election_timeout())
-        self._timer = self._loop.call_at(due, self._on_timer, started_at)
+    def _watch(self, started_at: float, since: float, ticks: int = 0) -> None:
+        due = since + slow_write_timeout(self._election_timeout()) / _TICKS
+        self._timer = self._loop.call_at(due, self._on_timer, started_at, ticks + 1)
 
-    def _on_timer(self, watched: float) -> None:
+    def _on_timer(self, watched: float, ticks: int) -> None:
         self._timer, started_at, now = None, self._started_at, self._loop.time()
         if started_at is None:
             return
         if started_at != watched:
             self._watch(started_at, started_at)
             return
-        self._watch(started_at, now)
+        self._watch(started_at, now, ticks)
+        if ticks % _TICKS:
+            return
         if not self.is_slow:
             message = f"a write to the store has taken more than {now - started_at:.1f} s"
             self._activity.record("store_slow", message, logging.WARNING)
