@@ -90,7 +90,7 @@ _PING: Final = requests_codec.encode(Requests(b"", 0, []))
 class Credentials(NamedTuple):
     """What a client presents to a member, and what it requires of the member.
 
-    An operator has no machine.
+    An operator has no machine. ``start_ms`` is when the client was created, in Unix milliseconds.
     """
 
     network: Digest
@@ -100,6 +100,7 @@ class Credentials(NamedTuple):
     tickets: Callable[[], Sequence[Ticket]]
     validators: Sequence[TicketValidator]
     node_name: str
+    start_ms: int
 
 
 class MemberUnavailable(DialError):
@@ -347,7 +348,7 @@ async def _exchange_proofs(
     *,
     is_direct: bool = False,
 ) -> tuple[W, float]:
-    network, secret, key, machine, _, validators, _ = credentials
+    network, secret, key, machine, _, validators, *_ = credentials
     signed = transcript(link, secret.peer, network)
     if isinstance(key, Credential):
         proof, claims = key.proof(signed), key.claims
@@ -375,7 +376,7 @@ def _own_entry(credentials: Credentials) -> SignedPeerEntry:
     try:
         return PeerEntry(
             network=credentials.network,
-            version=PeerVersion(0, 0),
+            version=PeerVersion(credentials.start_ms, credentials.start_ms),
             peer=secret.peer,
             name=credentials.node_name,
             tickets=tuple(credentials.tickets()),

@@ -96,6 +96,7 @@ def make_credentials(
         tickets=tickets if callable(tickets) else lambda: tickets,
         validators=tuple(validators),
         node_name=check_node_name(node_name),
+        start_ms=max(0, int(time.time() * 1000)),
     )
 
 

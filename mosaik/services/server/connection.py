@@ -184,6 +184,8 @@ class ClientConnection:
         self._requests = group.running.requests
         self._host = group.running.host
         self._entry = entry
+        #: A client that restarts with the same identity uses the ids of its calls again.
+        self._instance = link.remote, entry.version.start_ms
         #: The member's cluster now, and the one that the client was told of.
         self._cluster = group.running.state.log_cluster
         self._welcomed_to = self._cluster.value
@@ -580,9 +582,7 @@ class ClientConnection:
             # Less than a slice has preceded the last query.
             scheduler.record(self, self._method_of(payloads[done - 1]), seconds)
             if seconds > self._group.running.port.settings.election_timeout / 2:
-                self._group.stalled.add(
-                    self.link.remote, ids[done - 1], payloads[done - 1], seconds
-                )
+                self._group.stalled.add(self._instance, ids[done - 1], payloads[done - 1], seconds)
         if done < len(ids):
             self._steps.appendleft((self._query, (ids[done:], payloads[done:], min_index)))
         elif done == _STEP_CALLS:
@@ -636,8 +636,8 @@ class ClientConnection:
         name = None if caller is None else caller.name
         stalled = self._group.stalled
         for at, payload in enumerate(payloads):
-            if stalled.seconds:
-                stalled.refuse_retry(self.link.remote, ids[at], payload)
+            if stalled.calls:
+                stalled.refuse_retry(self._instance, ids[at], payload)
             if limit is not None and len(payload) > limit.light_bytes:
                 limit.check(payload)
             query = decode(payload)

@@ -5,31 +5,42 @@ member for dead, and sends the query to the next one. Without this memory, one q
 in turn, and depose each leader, until its timeout. With it, the query fails when it comes back to a member.
 """
 
-from typing import Final
+import time
+from collections.abc import Hashable
+from typing import Final, NamedTuple
 
 from mosaik.errors import TimeLimitExceeded
-from mosaik.primitives.ids import PeerId
 
 #: The most queries that are remembered. Each takes about 300 bytes.
 _MAX_QUERIES: Final = 256
+#: Seconds for which a query is remembered after its end. A retry passes all other members well within them.
+_EXPIRY: Final = 60.0
+
+
+class _Stall(NamedTuple):
+    seconds: float
+    expires: float
 
 
 class StalledQueries:
     """The latest stalls. A retry has the client, id and payload of its call. A new call has another id."""
 
     def __init__(self) -> None:
-        #: The duration of each stall, oldest first.
-        self.seconds: Final[dict[tuple[PeerId, int, int], float]] = {}
+        #: Oldest first.
+        self.calls: Final[dict[tuple[Hashable, int, int], _Stall]] = {}
 
-    def add(self, client: PeerId, id_: int, payload: bytes, seconds: float) -> None:
-        self.seconds[client, id_, hash(payload)] = seconds
-        if len(self.seconds) > _MAX_QUERIES:
-            del self.seconds[next(iter(self.seconds))]
+    def add(self, client: Hashable, id_: int, payload: bytes, seconds: float) -> None:
+        self.calls[client, id_, hash(payload)] = _Stall(seconds, time.monotonic() + _EXPIRY)
+        if len(self.calls) > _MAX_QUERIES:
+            del self.calls[next(iter(self.calls))]
 
-    def refuse_retry(self, client: PeerId, id_: int, payload: bytes) -> None:
+    def refuse_retry(self, client: Hashable, id_: int, payload: bytes) -> None:
         """Raise `TimeLimitExceeded` if this call has stalled the member before, and forget the call."""
-        if (seconds := self.seconds.pop((client, id_, hash(payload)), None)) is not None:
+        calls, now = self.calls, time.monotonic()
+        while calls and calls[oldest := next(iter(calls))].expires <= now:
+            del calls[oldest]
+        if (stall := calls.pop((client, id_, hash(payload)), None)) is not None:
             raise TimeLimitExceeded(
-                f"the query blocked this member for {seconds:.1f} s, so it is not retried. "
+                f"the query blocked this member for {stall.seconds:.1f} s, so it is not retried. "
                 "Do not wait or do I/O in it, and leave long computations to its caller"
             )
