@@ -28,7 +28,6 @@ from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
 from tests.landing import is_release_only
 from tests.run import ROOT, SIMULATIONS
-from tests.support.fakes import World
 from tests.support.members import Members
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
@@ -240,16 +239,7 @@ def short_claim_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    """The shared transport and catalog of a test's nodes, which are closed afterwards."""
-    world = World()
-    yield world
-    await world.close()
-
-
-@pytest_asyncio.fixture
-async def members(world: World, tmp_path: Path) -> AsyncIterator[Members]:
+async def members(tmp_path: Path) -> AsyncIterator[Members]:
     """The harness for groups in this process."""
     async with Members(tmp_path) as members:
-        members.world = world
         yield members

@@ -197,3 +197,12 @@ def test_no_file_imports_from_a_test_module() -> None:
         if module != ".".join(path.relative_to(ROOT).with_suffix("").parts)
     }
     assert found == set()
+
+
+def test_only_the_probes_reach_behind_a_handle() -> None:
+    """An object's own attribute does not count, nor do those of a thread share and a queue of elections."""
+    private = re.compile(r"\._running\b(?<!self\._running)(?<!share\._running)(?<!queue\._running)")
+    found = {
+        name(path) for path in tracked("tests/*.py") if private.search(path.read_text("utf-8"))
+    }
+    assert found == {"tests/support/probes.py", "tests/test_tidy.py"}

@@ -16,7 +16,7 @@ from mosaik.collections import Cell
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter
 from tests.support.fakes import KEY, fast
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 ALONE = fast(bootstrap_expect=1, bootstrap_delay=0.01)
 ADD = Counter.Increment(1)
@@ -32,7 +32,7 @@ def run_on_new_loop(call: Callable[[], Awaitable[object]]) -> None:
 async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usable(
     members: Members,
 ) -> None:
-    member = await members.join(**SERVING | Settings(consensus=ALONE))
+    member = await members.join(SERVING, consensus=ALONE)
     group = member.group
     async with Cell.writer(member.network, "cell", int, key=KEY, consensus=ALONE) as cell:
         at_once: list[Callable[[], Awaitable[object]]] = [
@@ -62,7 +62,7 @@ async def test_calls_from_another_thread_are_refused_and_leave_the_handles_usabl
 
 
 async def test_client_refuses_calls_from_another_thread(members: Members) -> None:
-    member = await members.join(**SERVING | Settings(consensus=ALONE))
+    member = await members.join(SERVING, consensus=ALONE)
     async with member.client(Counter()) as client:
         calls: list[Callable[[], object]] = [
             lambda: client.execute(ADD),

@@ -107,9 +107,7 @@ async def test_node_waits_for_directory_ports_and_store_with_one_log_line(
     async def serve() -> int:
         network = node(tmp_path, monitoring=monitoring, etcd=etcd, listen=listen)
         async with network:
-            group = (
-                await members.start(**stored_in(tmp_path / "log.db") | Settings(host=network))
-            ).group
+            group = (await members.start(stored_in(tmp_path / "log.db"), host=network)).group
             return int((await group.execute(Counter.Increment(1))).result)
 
     with holding(tmp_path / "lock", *ports, tmp_path / "log.db.lock") as predecessor:
@@ -149,9 +147,7 @@ async def test_store_gets_no_new_deadline(
     with holding(tmp_path / "log.db.lock") as predecessor:
         async with node(tmp_path, 0.2) as network:
             await asyncio.sleep(0.25)
-            group = (
-                await members.join(**stored_in(tmp_path / "log.db") | Settings(host=network))
-            ).group
+            group = (await members.join(stored_in(tmp_path / "log.db"), host=network)).group
             with pytest.raises(GroupTerminated, match=f"process {predecessor.pid}") as ended:
                 await group.when().online()
     assert isinstance(ended.value.__cause__, StorageLocked)
@@ -163,7 +159,7 @@ async def test_node_closes_while_its_group_waits(
 ) -> None:
     with holding(tmp_path / "log.db.lock"):
         async with node(tmp_path) as network:
-            member = await members.join(**stored_in(tmp_path / "log.db") | Settings(host=network))
+            member = await members.join(stored_in(tmp_path / "log.db"), host=network)
             await until(lambda: refusals)
             await member.stop()
 

@@ -39,7 +39,7 @@ async def backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Memb
     """Back up two groups that count 10 and 11, each alone and both together. A third is in memory."""
     require("sqlite")
     monkeypatch.chdir(tmp_path)
-    member = await members.add(**NODE | Settings(directory=Path("old")))
+    member = await members.add(NODE, directory=Path("old"))
     groups = [
         member.join(key=KEYS[0]),
         member.join(key=KEYS[1]),
@@ -62,7 +62,7 @@ async def put_back(*names: str) -> None:
 
 async def count(number: int) -> int:
     old = {log.hard_state.cluster_id.hex() for log in check_backup(Path("all.backup")).logs}
-    async with Members(Path(), **NODE) as members:
+    async with Members(Path(), NODE) as members:
         group = (await members.start(directory=Path("new"), key=KEYS[number])).group
         assert (await group.inspect()).cluster_id not in old
         return int(await group.query(Counter.Value()))
@@ -124,7 +124,7 @@ async def test_interrupted_addition_is_repeated_after_a_reset(
 @pytest.mark.slow
 async def test_node_backup_fails_if_one_group_has_failed(members: Members) -> None:
     await put_back("0")
-    member = await members.add(**NODE | Settings(directory=Path("new")))
+    member = await members.add(NODE, directory=Path("new"))
     groups = [member.join(key=KEYS[0]), member.join(key=KEYS[1])]
     await asyncio.gather(*(each.when().online() for each in groups), return_exceptions=True)
     with pytest.raises(StorageUnavailable, match=groups[1].id.short):

@@ -39,7 +39,7 @@ async def back_up(path: Path) -> None:
 
 
 async def back_up_node(path: Path) -> None:
-    async with Members(path.parent, **SERVING) as members:
+    async with Members(path.parent, SERVING) as members:
         member = await members.start(machine=Totals)
         options = {"bootstrap": member.addresses, "key": KEY, "transport": members.world.hub.bind}
         await node_backup.back_up_groups(
@@ -52,7 +52,7 @@ async def back_up_node(path: Path) -> None:
 
 
 async def export(path: Path) -> None:
-    async with Members(path.parent, **SERVING) as members:
+    async with Members(path.parent, SERVING) as members:
         member = await members.start(machine=Totals)
         async with member.operator() as it:
             backup, _ = await it.backup(path.parent.parent)

@@ -91,7 +91,7 @@ class Project:
         self, storage: str = "sqlite", *, auto_upgrade: bool = True
     ) -> AsyncGenerator[AnyGroup]:
         consensus = ConsensusConfig(bootstrap_delay=0.01, auto_upgrade=auto_upgrade)
-        async with asyncio.timeout(60), Members(Path(), **EMBEDDED) as members:
+        async with asyncio.timeout(60), Members(Path(), EMBEDDED) as members:
             member = await members.add(directory=Path("data"), storage=storage, consensus=consensus)
             Path("mosaik.toml").write_text(
                 f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'

@@ -15,7 +15,7 @@ from mosaik import Machine, Rejected, command
 from mosaik.cli import main
 from tests.cli.project import EMBEDDED
 from tests.support.fakes import KEY
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 
 SECRET = "hunter2"
 AT = "2026-10-25T02:30:00+01:00[Europe/Berlin]"
@@ -77,7 +77,7 @@ async def test_commands_read_and_show_values_as_text_and_never_a_secret(
         "more": "kept",
     }
     shown = hook | {"token": "**********"}
-    member = await members.add(**EMBEDDED | Settings(directory=Path("node")))
+    member = await members.add(EMBEDDED, directory=Path("node"))
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "hooks:Hooks"\n'

@@ -36,7 +36,7 @@ from tests.client.raw_links import ask, frame, is_denial, raw_link
 from tests.client.shop import Shop
 from tests.planting import Bug, bug, edits, skips
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import applier_of, counters_of, machine_host_of
 
 WEB: Final = KEY.issue("web", role="write", allow=["place", "count", "whoami"])
@@ -67,7 +67,7 @@ async def test_every_kind_of_request_is_served_only_if_the_credential_allows_it(
     members: Members,
 ) -> None:
     assert DECISIONS.keys() | INERT == {*Kind}
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     limited, unlimited = await raw_link(member, Shop(), WEB), await raw_link(member, Shop(), OFFICE)
     for kind, (allowed, refused) in DECISIONS.items():
         before = await settled(member)
@@ -85,7 +85,7 @@ async def test_every_kind_of_request_is_served_only_if_the_credential_allows_it(
 
 
 async def test_no_session_operation_carries_another_command(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     link = await raw_link(member, Shop(), WEB)
     epoch = applier_of(member.group).sessions.epoch
     headers = [SessionHeader(op, 42, epoch, 1, 1) for op in SessionOp]
@@ -102,7 +102,7 @@ async def test_naming_a_call_of_mosaik_itself_does_not_allow_it(members: Members
     names = {name_of(class_in(each)) for each in union_members(Shop().command_type)}
     own = names - {"place", "refund"}
     assert {"@pack", "@task:notify"} < own
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     credential = KEY.issue("web", role="write", allow=own)
     link = await raw_link(member, Shop(), credential)
     before = await settled(member)
@@ -115,7 +115,7 @@ async def test_naming_a_call_of_mosaik_itself_does_not_allow_it(members: Members
 
 
 async def test_call_with_two_names_is_not_run(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     link = await raw_link(member, Shop(), WEB)
     for kind, *names in (
         (Kind.COMMAND, "place", "refund"),
@@ -128,7 +128,7 @@ async def test_call_with_two_names_is_not_run(members: Members) -> None:
 
 
 async def test_limited_credential_cannot_use_the_operator_protocol(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.operator(key=WEB) as operator:
         with pytest.raises(PermissionDenied, match="needs the role operator"):
             await operator.status()
@@ -139,7 +139,7 @@ async def test_limited_credential_cannot_use_the_operator_protocol(members: Memb
 async def test_client_calls_what_is_allowed_and_stays_usable_after_a_refusal(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop(), key=WEB) as web:
         await web.execute(Shop.place(), idempotency_key="a")
         with pytest.raises(PermissionDenied, match="'web' may not call 'refund'"):
@@ -156,7 +156,7 @@ async def test_client_calls_what_is_allowed_and_stays_usable_after_a_refusal(
 
 async def test_names_do_not_widen_the_role(members: Members) -> None:
     reader = KEY.issue("reader", role="read", allow=["place"])
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop(), key=reader) as client:
         with pytest.raises(PermissionDenied, match="needs the role write"):
             await client.execute(Shop.place())
@@ -164,7 +164,7 @@ async def test_names_do_not_widen_the_role(members: Members) -> None:
 
 async def test_limited_credential_watches_only_with_allow_watch(members: Members) -> None:
     watcher = KEY.issue("watcher", role="read", allow=["count"], allow_watch=True)
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     await member.group.execute(Shop.place())
     async with member.client(Shop(), key=WEB) as client:
         with pytest.raises(PermissionDenied, match="--allow-watch"):
@@ -177,7 +177,7 @@ async def test_limited_credential_watches_only_with_allow_watch(members: Members
 
 async def test_refusal_points_out_a_name_that_the_machine_lacks(members: Members) -> None:
     key = KEY.issue("web", role="write", allow=["plaec", "pay_back", "count"])
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop(), key=key) as client:
         with pytest.raises(PermissionDenied, match="It allows 'plaec', which is no command"):
             await client.execute(Shop.place())
@@ -193,7 +193,7 @@ async def test_only_a_machine_serves_a_limited_credential(
 ) -> None:
     names = [name_of(write.__class__), name_of(read.__class__)]
     key = KEY.issue("web", role="write", allow=names, allow_watch=True)
-    member = await members.start(**SERVING | Settings(machine=machine))
+    member = await members.start(SERVING, machine=machine)
     async with member.client(machine(), key=key) as client:
         for pending in (client.execute(write), client.query(read)):
             with pytest.raises(PermissionDenied, match="which only a Machine has"):
@@ -208,7 +208,7 @@ async def test_credential_with_changed_names_is_foreign(
 ) -> None:
     claims = msgspec.structs.replace(claims_codec.decode(WEB.claims), **change)
     forged = Credential(encode_claims(claims), WEB._secret, WEB._member_key)
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.operator(key=forged) as operator:
         with pytest.raises(WrongKey, match="is foreign"):
             await operator.status()
@@ -237,7 +237,7 @@ def test_issue_refuses_an_invalid_limit(options: dict[str, Any], message: str) -
 
 @pytest.mark.parametrize("consistency", Consistency)
 async def test_each_query_sees_its_own_caller(consistency: Consistency, members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with (
         member.client(Shop(), key=WEB) as web,
         member.client(Shop(), key=OFFICE) as office,
@@ -250,7 +250,7 @@ async def test_each_query_sees_its_own_caller(consistency: Consistency, members:
 
 async def test_check_of_the_caller_in_a_query_refuses_other_credentials(members: Members) -> None:
     machine = Shop()
-    member = await members.start(**SERVING | Settings(machine=machine))
+    member = await members.start(SERVING, machine=machine)
     async with (
         member.client(Shop(), key=KEY.issue("web", role="write")) as web,
         member.client(Shop(), key=OFFICE) as office,
@@ -274,7 +274,7 @@ async def test_query_that_starts_another_keeps_its_caller(members: Members) -> N
         def inner_caller(self) -> str | None:
             return self.context.caller
 
-    member = await members.start(**SERVING | Settings(machine=Nested))
+    member = await members.start(SERVING, machine=Nested)
     async with member.client(Nested(), key=WEB) as web:
         assert await web.query(Nested.whoami()) == "web web"
 

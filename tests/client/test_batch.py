@@ -20,7 +20,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.position import Applied
 from mosaik.replica.calls.results import Pending
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 class Tally(Machine, name="tally"):
@@ -35,7 +35,7 @@ class Tally(Machine, name="tally"):
 
 
 async def test_batch_returns_results_in_order_and_reports_rejections(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Tally))
+    member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:
         applied = await client.execute_many([Tally.add(1)] * 1100)
         assert assert_type(applied.results, list[int]) == list(range(1, 1101))
@@ -51,7 +51,7 @@ async def test_refused_batch_sends_no_command(
 ) -> None:
     monkeypatch.setattr(dispatcher, "MAX_CALLS", 3)
     invalid: Any = "not a command"
-    member = await members.start(**SERVING | Settings(machine=Tally))
+    member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:
         for commands, error in [
             ([], ConfigError),

@@ -27,7 +27,7 @@ from mosaik.replica.calls.results import Pending
 from mosaik.services.server.wire import Kind
 from tests.client.settings import serving_with
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 class Echo(Machine, name="echo"):
@@ -93,9 +93,7 @@ async def test_commands_of_a_batch_have_their_own_outcomes(
 ) -> None:
     texts, machine = [str(number) for number in range(300)], Echo()
     texts[5], texts[140] = "refuse", "opaque"
-    member = await members.start(
-        **serving_with(limits or ClientsSection()) | Settings(machine=machine)
-    )
+    member = await members.start(serving_with(limits or ClientsSection()), machine=machine)
     async with member.client(Echo()) as client:
         calls = [client.execute(Echo.write(text)) for text in texts]
         calls[7].cancel()
@@ -111,7 +109,7 @@ async def test_commands_of_a_batch_have_their_own_outcomes(
 
 async def test_queries_of_a_batch_have_their_own_outcomes(members: Members) -> None:
     texts = ["a", "b", "fail", "c" * 200_000, "d" * 200_000, "fail", "e", "f"]
-    member = await members.start(**SERVING | Settings(machine=Echo))
+    member = await members.start(SERVING, machine=Echo)
     async with member.client(Echo()) as client:
         calls = [client.query(Echo.read(text)) for text in texts]
         last = client.query_at(Echo.read("g"))
@@ -125,9 +123,7 @@ async def test_at_the_timeout_only_the_sent_part_of_a_batch_is_in_doubt(
 ) -> None:
     monkeypatch.setattr(dispatcher, "_CLOSE_TIMEOUT", 0)
     monkeypatch.setattr(dispatcher, "_CLOSE_SESSION_TIMEOUT", 0)
-    member = await members.start(
-        **serving_with(ClientsSection(max_requests=2)) | Settings(machine=Echo)
-    )
+    member = await members.start(serving_with(ClientsSection(max_requests=2)), machine=Echo)
     async with member.client(Echo()) as client:
         assert client.member is not None
         members.world.hub.separate(client.peer, client.member)
@@ -142,7 +138,7 @@ async def test_at_the_timeout_only_the_sent_part_of_a_batch_is_in_doubt(
 
 
 async def test_call_from_another_thread_does_not_join_a_batch(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Echo))
+    member = await members.start(SERVING, machine=Echo)
     async with member.client(Echo()) as client:
         first = client.execute(Echo.write("a"))
         with (
@@ -159,7 +155,7 @@ async def test_commands_between_many_denied_ones_enter_the_log_at_most_twice(
 ) -> None:
     credential = KEY.issue("web", role="write", prefixes=["own/"])
     keys = [f"{'other' if number % 3 == 1 else 'own'}/{number}" for number in range(90)]
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=credential) as client:
         first = await client.execute(Put("own/first", b""))
         calls = [client.execute(Put(key, b""), timeout=60) for key in keys]

@@ -40,7 +40,7 @@ from mosaik.transport.identity import write_key_file
 from tests.client.settings import OVER_TLS, serving_with
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.waiting import until
 
 ADD = Counter.Increment(1)
@@ -71,7 +71,7 @@ class Shop(Machine, name="shop"):
 
 
 async def test_results_and_rejections_keep_their_types(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop()) as client:
         applied = await client.execute(Shop.buy(1))
         assert_type(applied.result, tuple[int, Line])
@@ -86,7 +86,7 @@ async def test_results_and_rejections_keep_their_types(members: Members) -> None
 
 
 async def test_invalid_calls_raise_at_once(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Map(str, bytes)))
+    member = await members.start(SERVING, machine=Map(str, bytes))
     async with member.client(Map(str, bytes)) as client:
         untyped: Any = client
         with pytest.raises(CodecError, match="not a command of Map"):
@@ -102,7 +102,7 @@ async def test_invalid_calls_raise_at_once(members: Members) -> None:
 
 
 async def test_close_lets_started_commands_finish(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     client = member.client(Counter())
     pending = client.execute(ADD)
     await client.close()
@@ -113,7 +113,7 @@ async def test_wrong_key_or_machine_is_refused_before_the_timeout(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(acceptor, "_STARTING", 0.2)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with asyncio.timeout(20):
         with pytest.raises(WrongKey, match="has this key"):
             async with member.client(Counter(), key=GroupKey.generate(), timeout=600):
@@ -125,7 +125,7 @@ async def test_wrong_key_or_machine_is_refused_before_the_timeout(
 
 
 async def test_unreachable_members_give_dial_error_and_offline(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     client = member.client(Counter(), bootstrap=["memory:none"], timeout=0.1)
     with pytest.raises(DialError, match="nothing listens at memory:none") as raised:
         await client.connect()
@@ -143,7 +143,7 @@ async def test_peer_that_reflects_the_proof_is_not_believed(members: Members) ->
 
         link.on_frame = on_frame
 
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     impostor = members.world.hub.bind(SecretKey.generate(), member.network.network_id)
     await impostor.start(reflect)
     with pytest.raises(DialError, match="did not prove the group key"):
@@ -152,7 +152,7 @@ async def test_peer_that_reflects_the_proof_is_not_believed(members: Members) ->
 
 
 async def test_full_member_refuses_a_client_until_another_leaves(members: Members) -> None:
-    member = await members.start(**serving_with(ClientsSection(max_clients=1)))
+    member = await members.start(serving_with(ClientsSection(max_clients=1)))
     async with member.client(Counter()):
         with pytest.raises(DialError, match="at most 1 clients"):
             async with member.client(Counter(), timeout=0.3):
@@ -171,9 +171,7 @@ async def test_revoked_or_expired_ticket_disconnects_until_it_is_renewed(
 ) -> None:
     validator, secret, now = DatedValidator(), SecretKey.generate(), time.time()
     tickets = [ticket(SecretKey.generate(), now + 1000)]
-    member = await members.start(
-        **SERVING | Settings(steps=lambda it: it.require_ticket(validator))
-    )
+    member = await members.start(SERVING, steps=lambda it: it.require_ticket(validator))
     client = member.client(Counter(), identity=secret, tickets=lambda: tickets)
     with pytest.raises(InvalidTicket, match=str(secret.peer)):
         await client.execute(ADD)
@@ -194,7 +192,7 @@ async def test_revoked_or_expired_ticket_disconnects_until_it_is_renewed(
 
 
 async def test_client_with_a_validator_refuses_a_member_without_ticket(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     with pytest.raises(InvalidTicket, match=r"the member at .* has no valid ticket"):
         async with member.client(Counter(), validators=[DatedValidator()]):
             pass
@@ -204,7 +202,7 @@ async def test_client_from_a_members_file_connects_over_tls(
     tmp_path: Path, members: Members
 ) -> None:
     KEY.write_file(tmp_path / "group.key")
-    member = await members.join(**OVER_TLS)
+    member = await members.join(OVER_TLS)
     (tmp_path / "node.toml").write_text(
         f'[network]\nname = "app"\ndata_dir = "data"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "mosaik.machines:Counter"\n'
@@ -223,7 +221,7 @@ async def test_client_from_a_file_reads_its_ticket_for_each_connection(
     KEY.write_file(tmp_path / "group.key")
     issuer.verifying_key().write_file(tmp_path / "issuer.pub")
     write_key_file(tmp_path / "client.key", secret)
-    member = await members.add(**OVER_TLS)
+    member = await members.add(OVER_TLS)
     member.network.discovery().replace_ticket(tickets.build(member.peer))
     member.join(steps=lambda it: it.require_ticket(Jwt.key_set("issuer", issuer.verifying_key())))
     (tmp_path / "client.toml").write_text(

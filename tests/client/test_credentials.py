@@ -94,7 +94,7 @@ async def test_command_sees_the_name_of_its_credential_and_not_the_node_name(
     members: Members,
 ) -> None:
     machine = Audit()
-    member = await members.start(**SERVING | Settings(machine=machine))
+    member = await members.start(SERVING, machine=machine)
     async with (
         member.client(Audit(), key=WEB, node_name="ops") as web,
         member.client(Audit(), key=OTHER) as other,
@@ -112,7 +112,7 @@ async def test_command_sees_the_name_of_its_credential_and_not_the_node_name(
 
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 async def test_reader_cannot_append_to_the_log(kind: Kind, members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     link, before = await raw_link(member, Audit(), READER), await settled(member)
     for payload in (VISIT, in_session(member, 1), wrap(SessionHeader(SessionOp.CLOSE, 42))):
         assert is_denial(await ask(link, kind, payload))
@@ -128,7 +128,7 @@ async def test_client_cannot_submit_an_internal_command_or_a_stamp(
     kind: Kind, key: Credential | GroupKey, members: Members
 ) -> None:
     change = access_codec.encode(Access(frozenset(["other"])))
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     link, before = await raw_link(member, Audit(), key), await settled(member)
     for payload in (
         CODEC.encode(FireTimer("visit")),
@@ -159,7 +159,7 @@ async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
         task_commands.RetryTasks([]),
         task_commands.ReleaseTasks(),
     )
-    member = await members.start(**SERVING | Settings(machine=Office))
+    member = await members.start(SERVING, machine=Office)
     link, before = await raw_link(member, Office(), key), await settled(member)
     for call in (*changes, {"@": "@task:send", "text": "", "password": ""}):
         assert is_denial(await ask(link, Kind.COMMAND, msgspec.msgpack.encode(call)))
@@ -170,7 +170,7 @@ async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
 async def test_each_command_of_a_frame_is_authorized_and_stamped(
     key: Credential | GroupKey, caller: str | None, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     link = await raw_link(member, Audit(), key)
     payloads = VISIT, stamp("other") + VISIT, VISIT, VISIT
     link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
@@ -183,13 +183,13 @@ async def test_each_command_of_a_frame_is_authorized_and_stamped(
 
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 async def test_command_without_a_session_has_its_caller(kind: Kind, members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     await ask(await raw_link(member, Audit(), WEB), kind, VISIT)
     assert await member.group.query(Audit.visitors()) == ["web"]
 
 
 async def test_caller_cannot_read_advance_or_close_the_session_of_another(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     web, other = await raw_link(member, Audit(), WEB), await raw_link(member, Audit(), OTHER)
     first = await ask(web, Kind.COMMAND, in_session(member, 1))
     close = wrap(SessionHeader(SessionOp.CLOSE, 42, 0, 99))
@@ -201,7 +201,7 @@ async def test_caller_cannot_read_advance_or_close_the_session_of_another(member
 
 
 async def test_closing_a_session_carries_no_data_into_the_log(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     link, before = await raw_link(member, Audit(), WEB), await settled(member)
     reply = await ask(link, Kind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 42), b"data"))
     assert reply.outcome is Outcome.ERROR
@@ -209,14 +209,14 @@ async def test_closing_a_session_carries_no_data_into_the_log(members: Members) 
 
 
 async def test_largest_sequence_number_does_not_break_snapshots(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     link, largest = await raw_link(member, Audit(), WEB), 2**64 - 1
     await ask(link, Kind.COMMAND, in_session(member, largest, largest))
     await member.group.snapshot()
 
 
 async def test_idempotency_key_is_shared_only_within_one_name(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     results: list[int] = []
     for key in (WEB, OTHER, KEY, KEY.issue("web", role="operator")):
         async with member.client(Audit(), key=key) as client:
@@ -228,7 +228,7 @@ async def test_credential_with_prefixes_is_refused_by_a_machine_without_keys(
     members: Members,
 ) -> None:
     key = KEY.issue("web", role="write", prefixes=["a/"])
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.client(Counter(), key=key) as client:
         for call in (client.execute(ADD), client.query(Counter.Value())):
             with pytest.raises(PermissionDenied, match="only KeyValue"):
@@ -239,7 +239,7 @@ async def test_credential_with_prefixes_is_refused_by_a_machine_without_keys(
 async def test_reader_and_writer_cannot_administer_or_back_up(
     key: Credential, tmp_path: Path, members: Members
 ) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=key) as operator:
         for call in (operator.status(), operator.upgrade(), operator.backup(tmp_path)):
             with pytest.raises(PermissionDenied, match="needs the role operator"):
@@ -255,7 +255,7 @@ async def test_purge_needs_an_operator_and_allow_admin(
     key: GroupKey | Credential, allow_admin: bool, members: Members
 ) -> None:
     limits = ClientsSection(allow_admin=allow_admin)
-    member = await members.start(**serving_with(limits))
+    member = await members.start(serving_with(limits))
     async with member.operator(key=key) as operator:
         before = await settled(member)
         with pytest.raises(PermissionDenied if allow_admin else AdminDisabled):
@@ -266,7 +266,7 @@ async def test_purge_needs_an_operator_and_allow_admin(
 async def test_operator_role_administers_but_cannot_revoke(
     tmp_path: Path, members: Members
 ) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=OPS) as operator:
         await operator.reconfigure(query_timeout=3)
         await operator.backup(tmp_path)
@@ -278,8 +278,8 @@ async def test_operator_role_administers_but_cannot_revoke(
 
 
 async def test_credential_cannot_join_the_group(members: Members) -> None:
-    member = await members.start(**SERVING)
-    holder = await members.add(**SERVING | Settings(network={"name": "app", "bootstrap": ()}))
+    member = await members.start(SERVING)
+    holder = await members.add(SERVING, network={"name": "app", "bootstrap": ()})
     with pytest.raises(ConfigError, match="takes a GroupKey"):
         holder.network.groups().with_key(cast("Any", OPS))
     # The best that its holder has: the credential's secret, under the group's own id.
@@ -302,7 +302,7 @@ async def test_credential_with_changed_claims_is_foreign(
     real = KEY.issue("reader", role="read", expires_in=1000, prefixes=["a/"])
     claims = msgspec.structs.replace(claims_codec.decode(real.claims), **change)
     forged = Credential(claims_codec.encode(claims), real._secret, real._member_key)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=forged) as operator:
         with pytest.raises(WrongKey, match="is foreign"):
             await operator.status()
@@ -320,7 +320,7 @@ async def test_holder_of_the_same_credential_cannot_pose_as_a_member(members: Me
         link.on_frame = answer
 
     secret = SecretKey.generate()
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     impostor = members.world.hub.bind(secret, member.network.network_id)
     await impostor.start(pose)
     async with member.operator(key=WEB, bootstrap=impostor.addresses) as operator:
@@ -338,7 +338,7 @@ async def test_proof_of_a_credential_cannot_be_replayed(
 
     seen: list[bytes] = []
     monkeypatch.setattr("mosaik.client.connection.transcript", first_transcript)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=OPS) as operator:
         await operator.status()
         with pytest.raises(WrongKey):
@@ -346,9 +346,7 @@ async def test_proof_of_a_credential_cannot_be_replayed(
 
 
 async def test_credential_does_not_replace_a_ticket(members: Members) -> None:
-    member = await members.start(
-        **SERVING | Settings(steps=lambda it: it.require_ticket(DatedValidator()))
-    )
+    member = await members.start(SERVING, steps=lambda it: it.require_ticket(DatedValidator()))
     with pytest.raises(InvalidTicket):
         await raw_link(member, Counter(), WEB)
     async with member.operator(key=OPS) as operator:
@@ -359,8 +357,8 @@ async def test_credential_does_not_replace_a_ticket(members: Members) -> None:
 async def test_member_with_a_public_key_accepts_no_credential(members: Members) -> None:
     public = GroupKey.from_validator(DatedValidator())
     credential = GroupKey(public._secret).issue("ops", role="operator")
-    member = await members.start(**SERVING)
-    await members.join(**SERVING | Settings(host=member.network, key=public))
+    member = await members.start(SERVING)
+    await members.join(SERVING, host=member.network, key=public)
     async with member.operator(key=credential) as operator:
         with pytest.raises(WrongKey):
             await operator.status()
@@ -378,7 +376,7 @@ async def test_each_refusal_is_typed_logged_and_counted_without_a_secret(
         "insufficient": READER,
         "foreign": GroupKey.generate().issue("web", role="operator"),
     }
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     await revoke(member, "ops")
     await until(lambda: time.time() > (claims_codec.decode(keys["expired"].claims).expires or 0))
     shown = ""
@@ -402,7 +400,7 @@ async def test_connected_client_loses_access_when_its_credential_expires(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     key = KEY.issue("web", role="write", expires_in=1000)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.client(Counter(), key=key) as client:
         await client.execute(ADD)
         later = time.time() + 1001
@@ -417,7 +415,7 @@ async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
 ) -> None:
     # Only the revocation itself can wake the service.
     monkeypatch.setattr("mosaik.services.server.service._CHECK_INTERVAL", 1000)
-    member = await members.start(**serving_with(ClientsSection(allow_admin=False)))
+    member = await members.start(serving_with(ClientsSection(allow_admin=False)))
     async with (
         member.client(Counter(), key=OPS) as client,
         member.client(Counter(), key=WEB) as bystander,
@@ -443,7 +441,7 @@ async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
 async def test_command_behind_a_revocation_in_the_log_is_not_applied(
     has_session: bool, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     requests = requests_of(member.group)
     # As a member would propose it that has not applied the revocation.
     payload = stamp("web") + (in_session(member, 1) if has_session else VISIT)
@@ -458,7 +456,7 @@ async def test_command_behind_a_revocation_in_the_log_is_not_applied(
 async def test_retry_of_an_applied_command_is_not_denied_after_a_revocation(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Audit))
+    member = await members.start(SERVING, machine=Audit)
     running = replica_of(member.group)
     first, second = (stamp("web") + in_session(member, sequence) for sequence in (1, 2))
     applied = await running.requests.execute(None, first)
@@ -478,7 +476,7 @@ async def test_retry_of_an_applied_command_is_not_denied_after_a_revocation(
 async def test_member_that_missed_a_revocation_refuses_the_changes_of_an_operator(
     members: Members,
 ) -> None:
-    leader, follower, stale = await members.form(3, **STABLE)
+    leader, follower, stale = await members.form(3, STABLE)
     hub, addresses = members.world.hub, stale.addresses
     await stale.group.reconfigure(query_timeout=0.5)
     hub.partition([leader.peer, follower.peer], [stale.peer])
@@ -497,7 +495,7 @@ async def test_revocation_is_refused_when_the_record_is_full(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(access, "MAX_REVOKED", 1)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     await revoke(member, "web")
     with pytest.raises(GroupError, match="was not revoked"):
         await revoke(member, "other")
@@ -509,7 +507,7 @@ async def test_revocations_and_callers_survive_a_snapshot_a_restart_and_a_restor
     tmp_path: Path, members: Members
 ) -> None:
     durable = SERVING | Settings(directory=tmp_path / "first", storage="sqlite")
-    member = await members.start(**durable | Settings(machine=Audit))
+    member = await members.start(durable, machine=Audit)
     async with member.operator() as operator:
         await operator.revoke("web")
         await member.group.snapshot()

@@ -20,7 +20,7 @@ from mosaik.transport import CloseReason
 from tests.client.raw_links import LIMITS, close_code, frame, raw_link, receive
 from tests.client.settings import serving_with
 from tests.planting import returns
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import applier_of, requests_of
 from tests.waiting import until
 
@@ -33,7 +33,7 @@ async def test_read_shares_a_barrier_only_until_its_round_starts(
 ) -> None:
     if has_bug:
         returns(Requests.may_join, True).plant(monkeypatch)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     gathering = Gathering(requests_of(member.group))
     held, barriers = list[tuple[Any, ...]](), list[asyncio.Future[int]]()
 
@@ -65,7 +65,7 @@ async def test_unanswered_round_delays_the_next_only_briefly() -> None:
 
 
 async def test_outcomes_that_split_parts_reach_their_own_calls(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     gathering, results = Gathering(requests_of(member.group)), list[tuple[int, int]]()
 
     def report(ids: list[int], outcomes: Outcomes, offset: int) -> None:
@@ -91,7 +91,7 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
     monkeypatch.setattr("mosaik.services.server.service.SLICE", 60)
     monkeypatch.setattr("mosaik.services.server.service._REPLY_DELAY", 60)
     calls = [[ADD], [ADD], [b"\xa3bad"], [stamp("root") + ADD], [ADD] * 5, [ADD]]
-    member = await members.start(**serving_with(LIMITS))
+    member = await members.start(serving_with(LIMITS))
     links = [await raw_link(member) for _ in calls]
     for link, payloads in zip(links, calls, strict=True):
         link.send(frame(Request(1, Kind.COMMAND, payloads)))
@@ -118,7 +118,7 @@ async def test_single_command_is_checked_like_one_of_many(
     monkeypatch: pytest.MonkeyPatch, command: bytes, expected: Outcome, members: Members
 ) -> None:
     async def send() -> tuple[Outcome, bytes]:
-        member = await members.start(**SERVING | Settings(machine=KeyValue))
+        member = await members.start(SERVING, machine=KeyValue)
         epoch = applier_of(member.group).sessions.epoch
         header = SessionId.generate(epoch, is_member=False).header(1, 1, b"")
         link = await raw_link(member, KeyValue())

@@ -33,7 +33,7 @@ from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import CloseReason, tls
 from tests.client.raw_links import HEADER, LIMITS, close_code, frame, raw_link, receive
 from tests.client.settings import OVER_TLS, serving_with
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
@@ -80,7 +80,7 @@ ATTACKS = {
 async def test_hostile_client_is_dropped_and_others_are_served(
     frames: Sequence[bytes], members: Members
 ) -> None:
-    member = await members.start(**serving_with(LIMITS))
+    member = await members.start(serving_with(LIMITS))
     async with member.client(Counter()) as client:
         link = await raw_link(member)
         for each in frames:
@@ -103,7 +103,7 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
         return count_sent(dispatcher, batch, request)
 
     monkeypatch.setattr(Dispatcher, "_count_sent", send_queries_as_new_kind)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.client(Counter()) as client:
         await client.execute(ADD)
         connection = client._dispatcher().connection
@@ -118,7 +118,7 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
 
 
 async def test_error_says_that_the_disk_of_the_member_is_full(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     log_io = port_of(member.group).log_io
     assert log_io is not None
     log_io._set_blocked("disk_full", "no space")
@@ -129,7 +129,7 @@ async def test_error_says_that_the_disk_of_the_member_is_full(members: Members) 
 
 
 async def test_invalid_hello_is_refused(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     transport = members.world.hub.bind(SecretKey.generate(), member.network.network_id)
     link = await transport.dial(member.addresses[0], PROTOCOL)
     link.send(b"garbage")
@@ -137,7 +137,7 @@ async def test_invalid_hello_is_refused(members: Members) -> None:
 
 
 async def test_undecodable_command_never_enters_the_log(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     link, before = await raw_link(member), member.group.log_position
     link.send(frame(Request(1, Kind.COMMAND, [b"\xa3bad"])))
     (reply,) = await receive(link)
@@ -146,7 +146,7 @@ async def test_undecodable_command_never_enters_the_log(members: Members) -> Non
 
 
 async def test_refused_lock_waits_leave_nothing_on_the_member(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     link = await raw_link(member)
     link.send(frame(Request(1, Kind.LOCK_WAIT, [b""], 2)))
     (reply,) = await receive(link)
@@ -156,7 +156,7 @@ async def test_refused_lock_waits_leave_nothing_on_the_member(members: Members) 
 
 
 async def test_commands_of_one_frame_have_their_own_outcomes(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     link, add = await raw_link(member), Codec[object](Counter().command_type).encode(ADD)
     lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, 1), add)
     payloads = [add, b"\xa3bad", lost, lost[:10], add]
@@ -173,7 +173,7 @@ async def test_commands_of_one_frame_have_their_own_outcomes(members: Members) -
 
 async def test_silent_client_is_dropped(monkeypatch: pytest.MonkeyPatch, members: Members) -> None:
     monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.01)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     assert await close_code(await raw_link(member)) == CloseReason.TIMEOUT
 
 
@@ -183,7 +183,7 @@ async def test_clients_cannot_use_the_last_file_descriptors(
     def limit(_: int) -> tuple[int, int]:
         return 2, 2
 
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.client(Counter()):
         monkeypatch.setattr(resource, "getrlimit", limit)
         with pytest.raises(DialError, match="ulimit -n"):
@@ -192,7 +192,7 @@ async def test_clients_cannot_use_the_last_file_descriptors(
 
 
 async def test_watches_leave_room_for_other_calls(members: Members) -> None:
-    member = await members.start(**serving_with(LIMITS) | Settings(machine=KeyValue))
+    member = await members.start(serving_with(LIMITS), machine=KeyValue)
     async with member.client(KeyValue()) as client:
         request = EventRequest(since=0, wait=60)
         polls = [asyncio.create_task(client.read_events(request)) for _ in range(3)]
@@ -207,7 +207,7 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     machine = Map(str, bytes)
-    member = await members.start(**SERVING | Settings(machine=machine))
+    member = await members.start(SERVING, machine=machine)
     await member.group.execute(Map.Insert("k", bytes(500_000)))
     link = await raw_link(member, Map(str, bytes))
     (accepted,) = [each for each in members.world.hub.links if not each.initiator]
@@ -235,7 +235,7 @@ async def test_clients_of_one_loop_take_turns_to_shake_hands(
             active -= 1
 
     monkeypatch.setattr(client_connection, "authenticate", counted)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     clients = [member.client(Counter()) for _ in range(20)]
     await asyncio.gather(*(client.connect() for client in clients))
     await asyncio.gather(*(client.close() for client in clients))
@@ -254,7 +254,7 @@ async def serve_all(clients: Sequence[Client[Any, Any, Any]]) -> None:
 
 @pytest.mark.slow
 async def test_member_serves_a_thousand_clients_by_default(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     await serve_all([member.client(Counter(), timeout=200) for _ in range(1000)])
 
 
@@ -262,7 +262,7 @@ async def test_member_serves_a_thousand_clients_by_default(members: Members) -> 
 async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host(
     members: Members,
 ) -> None:
-    member = await members.join(**OVER_TLS)
+    member = await members.join(OVER_TLS)
     count = max(tls.MAX_LINKS_PER_PEER, tls.MAX_HALF_OPEN) + 1
     await serve_all([member.client(Counter(), timeout=200) for _ in range(count)])
 
@@ -273,7 +273,7 @@ async def test_deep_command_among_flat_ones_never_enters_the_log(members: Member
     for _ in range(MAX_NESTING // 2 + 1):
         deep = Transaction(then=(deep,))
     payloads = Codec[object](KeyValue().command_type).encode_all([Put("k", b"v"), deep])
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     with pytest.raises(CodecError, match="levels deep"):
         await member.group.execute(deep)
     link = await raw_link(member, KeyValue())

@@ -14,7 +14,7 @@ from mosaik.services.server import service
 from mosaik.services.server.lanes import Lanes
 from mosaik.services.server.wire import requests_codec
 from tests.client.processes import AnyClient, with_clients
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 class Tally(Machine, name="tally"):
@@ -67,7 +67,7 @@ def record_frames(monkeypatch: pytest.MonkeyPatch, client: AnyClient) -> list[in
 async def test_lone_call_is_sent_before_it_is_awaited(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Tally))
+    member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:
         await client.execute(Tally.add())
         frames = record_frames(monkeypatch, client)
@@ -82,7 +82,7 @@ async def test_lone_call_is_sent_before_it_is_awaited(
 async def test_concurrent_callers_and_batches_share_frames(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Tally))
+    member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:
         await client.execute(Tally.add())
         frames = record_frames(monkeypatch, client)
@@ -103,7 +103,7 @@ async def test_member_answers_lone_read_without_a_slice_until_its_budget_is_used
         run_slice(self)
 
     monkeypatch.setattr(service, "_REPLY_DELAY", budget)
-    member = await members.start(**SERVING | Settings(machine=Tally))
+    member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:
         await client.execute(Tally.add())
         await asyncio.sleep(1)

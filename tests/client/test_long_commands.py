@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from mosaik import Machine, command
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 #: The first number of each `Batch` that was created or decoded.
 created: list[int] = []
@@ -26,7 +26,7 @@ class Drain(Machine, name="drain"):
 
 
 async def test_leader_decodes_a_long_command_of_a_client_once(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Drain))
+    member = await members.start(SERVING, machine=Drain)
     async with member.client(Drain()) as client:
         pending = client.execute(Drain.pop(Batch([*range(2000)])))
         created.clear()
@@ -38,7 +38,7 @@ async def test_leader_decodes_a_long_command_of_a_client_once(members: Members) 
 async def test_long_commands_in_one_batch_get_their_own_arguments(
     counts: tuple[int, int], members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Drain))
+    member = await members.start(SERVING, machine=Drain)
     async with member.client(Drain()) as client:
         pending = [client.execute(Drain.pop(Batch([*range(count)]))) for count in counts]
         assert [(await each).result for each in pending] == [count - 1 for count in counts]

@@ -54,7 +54,7 @@ async def crash(members: Members, member: Member) -> None:
 
 
 async def test_operator_finds_the_leader_and_moves_leadership(members: Members) -> None:
-    leader, follower, other = await members.form(3, **STABLE)
+    leader, follower, other = await members.form(3, STABLE)
     async with follower.operator() as operator:
         term = leader.group.term
         assert await operator.transfer_leadership(leader.peer) == leader.peer
@@ -69,7 +69,7 @@ async def test_operator_finds_the_leader_and_moves_leadership(members: Members) 
 
 @pytest.mark.slow
 async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(members: Members) -> None:
-    leader, follower, dead = await members.form(3, **STABLE)
+    leader, follower, dead = await members.form(3, STABLE)
     async with leader.operator() as operator:
         for running in (leader, dead):
             with pytest.raises(GroupError, match=r"is still running .*; stop it first"):
@@ -93,7 +93,7 @@ async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(members: 
 async def test_one_of_two_voters_is_removed_while_it_runs(
     is_leader: bool, members: Members
 ) -> None:
-    leader, follower, dead = await members.form(3, **STABLE)
+    leader, follower, dead = await members.form(3, STABLE)
     goes, stays = (leader, follower) if is_leader else (follower, leader)
     await crash(members, dead)
     async with stays.operator() as operator:
@@ -123,7 +123,7 @@ async def test_only_durable_voter_of_two_is_not_removed(members: Members) -> Non
 async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer(
     members: Members,
 ) -> None:
-    leader, healthy, full = await members.form(3, **STABLE)
+    leader, healthy, full = await members.form(3, STABLE)
     store: FakeStore = full.storage
     store.fail = lambda _: StorageFull("no space")
     await leader.group.execute(Counter.Increment(1))
@@ -140,7 +140,7 @@ async def test_first_status_shows_a_frozen_member_as_unreachable(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(statuses, "REPLY_TIMEOUT", 0.05)
-    leader, frozen, _ = await members.form(3, **STABLE)
+    leader, frozen, _ = await members.form(3, STABLE)
     mesh_of(frozen.group).statuses.describe = None
     async with leader.operator() as operator:
         report = await operator.status()
@@ -151,7 +151,7 @@ async def test_first_status_shows_a_frozen_member_as_unreachable(
 async def test_without_a_quorum_status_works_and_changes_are_not_attempted(
     members: Members,
 ) -> None:
-    survivor, *others = await members.form(3, **STABLE)
+    survivor, *others = await members.form(3, STABLE)
     for node in others:
         await crash(members, node)
     last = survivor.group.log_position
@@ -173,7 +173,7 @@ async def test_without_a_quorum_status_works_and_changes_are_not_attempted(
 async def test_operator_needs_no_machine_to_reconfigure_snapshot_and_upgrade(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         index = await member.group.execute(Counter.Increment(1))
         assert (await operator.snapshot(member.peer)).index >= index
@@ -197,7 +197,7 @@ async def test_operator_needs_no_machine_to_reconfigure_snapshot_and_upgrade(
 
 async def test_member_without_allow_admin_serves_only_the_status(members: Members) -> None:
     limits = ClientsSection(allow_admin=False, max_clients=0)
-    member = await members.start(**serving_with(limits))
+    member = await members.start(serving_with(limits))
     async with member.operator() as operator:
         peer = member.peer
         assert (await operator.status()).has_quorum
@@ -214,7 +214,7 @@ async def test_member_without_allow_admin_serves_only_the_status(members: Member
 
 
 async def test_wrong_key_and_unreachable_cluster_raise_without_waiting(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with asyncio.timeout(30):
         addresses = ["nowhere", *member.addresses]
         other = GroupKey.generate()
@@ -231,16 +231,12 @@ async def test_groups_that_share_a_key_are_selected_by_id_and_check_their_own_ti
 ) -> None:
     secret = SecretKey.generate()
     ticket = Ticket(CLASS, f"{secret.peer.hex()} 0 {time.time() + 1000}".encode())
-    member = await members.start(
-        **SERVING | Settings(steps=lambda it: it.require_ticket(DatedValidator()))
-    )
+    member = await members.start(SERVING, steps=lambda it: it.require_ticket(DatedValidator()))
     guarded = member.group.id
     async with member.operator() as operator:
         with pytest.raises(InvalidTicket, match="Present a ticket for the peer"):
             await operator.status()
-    open_group = (
-        await members.start(**SERVING | Settings(host=member.network, machine=NoOp))
-    ).group
+    open_group = (await members.start(SERVING, host=member.network, machine=NoOp)).group
     for choice, error, message in [
         ("", ConfigError, rf"several groups .*{open_group.id.short} \(NoOp\)"),
         ("x", ConfigError, "no group at"),
@@ -274,7 +270,7 @@ async def test_member_limits_its_operators_and_closes_on_an_invalid_request(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(acceptor, "_MAX_OPERATORS", 1)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         link = await greeted_link(members, operator)
         with pytest.raises(DialError, match="at most 1 operators"):
@@ -298,7 +294,7 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
     monkeypatch.setattr(wire, "perform", never_finish)
     monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 0.01)
     monkeypatch.setattr(remote, "KEEP_ALIVE_INTERVAL", 0.01)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(timeout=1) as operator:
         upgrading = asyncio.create_task(operator.upgrade())
         assert not (await asyncio.wait([upgrading], timeout=1.3))[0]
@@ -318,7 +314,7 @@ async def test_interrupted_listing_is_no_unknown_outcome(
         await asyncio.Event().wait()
 
     monkeypatch.setattr(wire, "perform", never_finish)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         listings: list[asyncio.Task[object]] = []
         for call in (
@@ -334,7 +330,7 @@ async def test_interrupted_listing_is_no_unknown_outcome(
 
 
 async def test_backup_holds_every_acknowledged_command(tmp_path: Path, members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Map(str, bytes)))
+    member = await members.start(SERVING, machine=Map(str, bytes))
     async with member.operator() as operator:
         await member.group.execute(Map.Insert("in the snapshot", b"x"))
         await member.group.snapshot()
@@ -359,7 +355,7 @@ async def test_faulty_backup_leaves_no_file(
             fault, data[20:-1]
         )
 
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         data = b"".join([piece async for piece in stream_group(replica_of(member.group))])
         monkeypatch.setattr(operations, "stream_group", stream)
@@ -376,7 +372,7 @@ async def test_member_refuses_a_third_backup_and_still_serves_its_status(
 
     monkeypatch.setattr(operations, "stream_group", stream)
     monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         request = wire.OperatorRequest(member.group.id, operations.TakeBackup())
         for link in [await greeted_link(members, operator) for _ in range(2)]:
@@ -397,7 +393,7 @@ async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_b
     monkeypatch.setattr(operations, "stream_group", stream)
     monkeypatch.setattr(wire, "_BLOCK_TIMEOUT", 0.05)
     monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         link = await greeted_link(members, operator)
         request = wire.OperatorRequest(member.group.id, operations.TakeBackup())
@@ -410,7 +406,7 @@ async def test_names_of_member_and_client_reach_the_status_and_the_lock(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: "db 1")
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.operator() as operator:
         async with (
             member.client(KeyValue(), node_name="web-7") as client,

@@ -20,7 +20,7 @@ from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.events import Item
 from tests.client.settings import serving_with
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 OPS = KEY.issue("night-shift", role="operator")
 FORGERY = "x\nINFO the operator 'day-shift' requests nothing\r\x1b[2K\u2028"
@@ -73,7 +73,7 @@ async def test_every_request_is_logged_with_its_credential_on_one_line(
     members: Members,
 ) -> None:
     limits = ClientsSection(allow_admin=allow_admin)
-    member = await members.start(**serving_with(limits))
+    member = await members.start(serving_with(limits))
     async with member.operator(key=key) as operator:
         for cls in get_args(operations.Operation):
             await send(operator, sample_of(cls))
@@ -88,7 +88,7 @@ async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_
     log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(operator_log, "REPEAT_INTERVAL", 3.0)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=OPS) as operator, member.operator() as other:
         for _ in range(3):
             await operator.status()
@@ -108,7 +108,7 @@ async def test_request_that_waits_for_a_quorum_is_logged_as_refused_once(
         raise Offline("the group has no quorum")
 
     monkeypatch.setattr(operations, "_require_quorum", refuse)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=OPS) as operator:
         for _ in range(3):
             await send(operator, operations.Upgrade())
@@ -120,7 +120,7 @@ async def test_credential_without_the_role_is_logged_and_cannot_purge(
     log: pytest.LogCaptureFixture, members: Members
 ) -> None:
     web = KEY.issue("web", role="write")
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator(key=web) as operator:
         for _ in range(2):
             with pytest.raises(PermissionDenied, match="needs the role operator"):
@@ -148,7 +148,7 @@ async def test_every_command_that_needs_an_operator_is_logged_without_stored_val
     ]
     needed = {each for each in permissions._FOR_OPERATORS if Command in each.__mro__}
     assert {*map(type, commands)} == needed
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=key) as client:
         for batch in [commands] if is_batch else [[each] for each in commands]:
             with suppress(Rejected):

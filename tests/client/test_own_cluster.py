@@ -51,8 +51,8 @@ async def boot(*stopped: Member) -> None:
 
 async def start_production(members: Members) -> list[Member]:
     """Start two voters, and take a backup that lacks their last command."""
-    first = await members.join(**dialling())
-    second = await members.join(**dialling(first))
+    first = await members.join(dialling())
+    second = await members.join(dialling(first))
     await first.group.when().online()
     await first.group.execute(Counter.Increment(BACKED_UP))
     await first.group.backup(first.directory.with_name("backup"))
@@ -65,7 +65,7 @@ async def start_copy(members: Members, *peers: Member) -> Member:
     """Restore the backup as a new cluster, which bonds with the given members."""
     root = members[0].directory.parent
     await Operator.restore(root / "backup", "sqlite", data_dir=root / "copy", new_cluster=True)
-    copy = await members.start(**dialling(*peers) | Settings(directory=root / "copy"))
+    copy = await members.start(dialling(*peers), directory=root / "copy")
     await until(lambda: len(copy.group.bonds()) >= len(peers))
     return copy
 
@@ -171,7 +171,7 @@ async def client_of_an_empty_node_is_not_served_by_the_cluster_that_it_joins(
         await client.query(Counter.Value())
         await operator.status()
         await asyncio.gather(first.stop(), second.stop())
-        empty = await members.join(**dialling() | Settings(directory=move_key(second, "empty")))
+        empty = await members.join(dialling(), directory=move_key(second, "empty"))
         await until(lambda: client.member == empty.peer and view_of(empty.group))
         assert "not a member of cluster" in await failure_of(operator.revoke("anyone"), Offline)
         query = client.query(Counter.Value())
@@ -306,10 +306,10 @@ async def test_client_follows_a_new_cluster_in_memory_past_a_member_that_reports
 ) -> None:
     async with asyncio.timeout(60):
         members.defaults["storage"] = "memory"
-        first = await members.join(**dialling(expect=3))
-        others = [await members.join(**dialling(first, expect=3)) for _ in range(2)]
+        first = await members.join(dialling(expect=3))
+        others = [await members.join(dialling(first, expect=3)) for _ in range(2)]
         await first.group.when().online()
-        successor = await members.join(**dialling(expect=1))
+        successor = await members.join(dialling(expect=1))
         async with callers_of(first, successor, timeout=20) as (client, operator):
             await client.execute(Counter.Increment(LATEST))
             assert await first.group.query(Counter.Value()) == LATEST

@@ -26,7 +26,7 @@ async def test_old_key_and_its_credentials_are_listed_and_then_open_nothing(
     members: Members,
 ) -> None:
     old_credential = KEY.issue("web", role="write")
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with (
         member.client(Counter(), key=KEY, node_name="keyed") as keyed,
         member.client(Counter(), key=old_credential, node_name="old") as old,
@@ -53,7 +53,7 @@ async def test_old_key_and_its_credentials_are_listed_and_then_open_nothing(
 
 
 async def test_only_the_new_key_can_finish_or_revoke(members: Members) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     await member.group.replace_key(BOTH)
     for key in (KEY, BOTH.issue("admin", role="operator")):
         async with member.operator(key=key) as operator:
@@ -75,7 +75,7 @@ async def test_open_link_of_an_operator_closes_when_its_key_is_retired(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(operator_protocol, "KEEP_ALIVE_INTERVAL", 0.01)
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     async with member.operator() as operator:
         link = (await operator._find(None)).link
         await member.group.replace_key(BOTH)

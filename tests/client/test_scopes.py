@@ -10,7 +10,7 @@ from mosaik import Client, Machine, Rejected, TooManyKeys, command
 from mosaik.errors import InvalidIdempotencyKey
 from mosaik.web import http_error
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, AnyGroup, Member, Members, Settings
+from tests.support.members import SERVING, AnyGroup, Member, Members
 
 Handle = AnyGroup | Client[Any, Any, Any]
 
@@ -29,7 +29,7 @@ class Shop(Machine, name="shop"):
 @pytest.fixture
 async def member(members: Members) -> Member:
     """A member with room for 10 keys, of which a scope may hold 3 and a credential 7."""
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     await member.group.reconfigure(max_idempotency_keys=10)
     return member
 

@@ -72,7 +72,7 @@ def evidence_of(member: Member) -> bytes:
 
 async def add_sharing(members: Members, **settings: Unpack[Settings]) -> Member:
     """Add a member that shares a new directory with its workers."""
-    member = await members.add(**settings)
+    member = await members.add(settings)
     shared = member.directory.with_name(f"shared-{len(members)}")
     member.network._witness_files = SharedInProcess(shared)
     member.join()
@@ -323,7 +323,7 @@ async def test_store_is_exclusive_unless_it_is_on_a_server(
     tmp_path: Path, kind: str, members: Members
 ) -> None:
     storage: Any = Server(str(tmp_path)) if kind == "server" else kind
-    member = await members.start(**SERVING | Settings(directory=tmp_path, storage=storage))
+    member = await members.start(SERVING, directory=tmp_path, storage=storage)
     assert port_of(member.group).is_store_exclusive == (kind != "server")
 
 

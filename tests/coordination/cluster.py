@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 from unittest.mock import patch
 
-from mosaik import Group
 from mosaik.machines import KeyValue, StateMachine
 from tests.simulation.scenario import Scenario
 from tests.simulation.world import client as client_module
@@ -16,9 +15,9 @@ from tests.simulation.world import node as node_module
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
+from tests.support.members import AnyGroup
 
 T = TypeVar("T")
-AnyGroup = Group[Any, Any, Any]
 
 
 class Cluster:

@@ -14,7 +14,7 @@ from mosaik.errors import Compacted, ConfigError, LockUnavailable, Rejected
 from mosaik.machines import KeyValue
 from mosaik.state_machine.protocol.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from tests.client.settings import OVER_TLS, serving_with
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import machine_host_of
 from tests.waiting import until
 
@@ -22,7 +22,7 @@ from tests.waiting import until
 @pytest.mark.asyncio
 async def test_handles_work_on_a_client(members: Members) -> None:
     consensus = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
-    member = await members.add(**OVER_TLS)
+    member = await members.add(OVER_TLS)
     group = member.join(machine=KeyValue(history_events=4), consensus=consensus)
     async with member.client(KeyValue(history_events=4)) as client:
         kv = KV(client)
@@ -53,7 +53,7 @@ async def test_handles_work_on_a_client(members: Members) -> None:
 async def test_read_in_steps_asks_quorum_once_and_sees_one_revision(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv, query, value = KV(client), client.query, bytes(300_000)
         levels: list[str] = []
@@ -73,7 +73,7 @@ async def test_read_in_steps_asks_quorum_once_and_sees_one_revision(
 @pytest.mark.asyncio
 async def test_waiters_for_locks_and_watches_do_not_share_a_limit(members: Members) -> None:
     limits = ClientsSection(max_requests=2)
-    member = await members.start(**serving_with(limits) | Settings(machine=KeyValue))
+    member = await members.start(serving_with(limits), machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv, lock = KV(client), Lock(client, "job", ttl=600)
 
@@ -98,7 +98,7 @@ async def test_waiters_for_locks_and_watches_do_not_share_a_limit(members: Membe
 async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(
     is_election: bool, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         lock, election = Lock(client, "job", ttl=600), Election(client, "job", ttl=600)
         holder = await lock.acquire()
@@ -117,7 +117,7 @@ async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(
 
 @pytest.mark.asyncio
 async def test_lease_used_on_another_loop_raises_and_stays_held(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with Lock(member.group, "job", ttl=600) as lease:
         for call in (lease.release, lease.lost):
             with pytest.raises(ConfigError, match="outside the event loop"):
@@ -136,7 +136,7 @@ async def test_watchers_that_resume_at_once_are_served_over_several_turns(
         return read(self, request, since, scope)
 
     monkeypatch.setattr(EventHistory, "read", count)
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     start = await KV(member.group).revision()
     await KV(member.group).transaction(then=[Put(f"k{n}", b"") for n in range(100)])
     polls = [member.group.read_events(EventRequest("k7", False, start)) for _ in range(300)]

@@ -25,7 +25,7 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 from tests.client.credentials import OPS, OTHER, READER, WEB
 from tests.client.raw_links import ask, is_denial, raw_link
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import machine_host_of
 from tests.waiting import until
 
@@ -119,7 +119,7 @@ def test_request_that_reaches_beyond_the_prefixes_is_refused(outside: object) ->
 async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=LIMITED) as client:
         await KV(member.group).put("b", b"secret")
         for call in (
@@ -145,7 +145,7 @@ async def test_member_enforces_prefixes_on_commands_queries_watches_and_locks(
 async def test_credential_cannot_renew_end_or_use_the_lease_or_lock_of_another(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with (
         member.client(KeyValue(), key=WEB) as web,
         member.client(KeyValue(), key=OPS) as other,
@@ -187,7 +187,7 @@ def test_snapshot_keeps_the_owner_of_a_lease() -> None:
 async def test_writer_cannot_expire_a_lease_advance_its_clock_or_set_the_quota(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=WEB) as client:
         for command in (kv.Expire(1, 1, 1), kv.Checkpoint(1e9, 10**9, 1), kv.SetQuota(1)):
             with pytest.raises(PermissionDenied):
@@ -197,14 +197,14 @@ async def test_writer_cannot_expire_a_lease_advance_its_clock_or_set_the_quota(
 async def test_client_within_its_prefixes_closes_its_session_without_a_refusal(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=LIMITED) as client:
         await KV(client).put("a/1", b"")
     assert not (await member.group.inspect()).activity.counters.denied_insufficient
 
 
 async def test_reader_may_send_a_transaction_only_if_no_branch_writes(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=READER) as client:
         await KV(member.group).put("a", b"")
         assert (await KV(client).transaction(then=[Range("a")])).get("a")
@@ -217,7 +217,7 @@ async def test_reader_may_send_a_transaction_only_if_no_branch_writes(members: M
 
 
 async def test_only_an_operator_revokes_any_lease_or_sets_the_history(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with (
         member.client(KeyValue(), key=WEB) as web,
         member.client(KeyValue(), key=OPS) as operator,

@@ -23,7 +23,7 @@ from tests.client.raw_links import LIMITS, frame, raw_link
 from tests.client.settings import serving_with
 from tests.coordination.watching import take
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Member, Members, Settings
+from tests.support.members import SERVING, Member, Members
 from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
 
@@ -45,7 +45,7 @@ async def open_watch(member: Member, kv: KV, *, details: bool = False) -> Watch[
 
 
 async def test_pushed_events_equal_those_read_from_the_history(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv = KV(client)
         watches = {each: await open_watch(member, kv, details=each) for each in (False, True)}
@@ -59,7 +59,7 @@ async def test_pushed_events_equal_those_read_from_the_history(members: Members)
 
 
 async def test_watch_that_is_not_read_holds_two_pages_and_loses_nothing(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv = KV(client)
         events = await open_watch(member, kv)
@@ -70,7 +70,7 @@ async def test_watch_that_is_not_read_holds_two_pages_and_loses_nothing(members:
 
 
 async def test_member_stops_pushing_to_a_client_that_does_not_read(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     link = await raw_link(member, KeyValue())
     (connection,) = replica_of(member.group).state.clients
     assert isinstance(connection, ClientConnection)
@@ -85,7 +85,7 @@ async def test_member_stops_pushing_to_a_client_that_does_not_read(members: Memb
 
 
 async def test_dropped_watch_frees_its_request(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         await open_watch(member, KV(client))
         async with asyncio.timeout(5):
@@ -96,7 +96,7 @@ async def test_dropped_watch_frees_its_request(members: Members) -> None:
 async def test_watch_that_nobody_awaits_makes_room_at_the_limit(
     is_kept: bool, members: Members
 ) -> None:
-    member = await members.start(**serving_with(LIMITS) | Settings(machine=KeyValue))
+    member = await members.start(serving_with(LIMITS), machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv, kept = KV(client), list[Watch[bytes | None]]()
         awaited = asyncio.ensure_future(anext(kv.watch("other", timeout=180)))
@@ -117,7 +117,7 @@ async def test_watch_that_nobody_awaits_makes_room_at_the_limit(
 
 async def test_watch_with_steps_that_time_out_keeps_up_with_other_keys(members: Members) -> None:
     machine = KeyValue(history_events=2)
-    member = await members.start(**SERVING | Settings(machine=machine))
+    member = await members.start(SERVING, machine=machine)
     async with member.client(KeyValue(history_events=2)) as client:
         events = await open_watch(member, KV(client))
         await member.group.execute_many([Put("other", b"")] * 10)
@@ -145,7 +145,7 @@ async def test_open_watch_gets_no_event_after_its_credential_ends(
     reason: str, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     key = KEY.issue("web", role="write", expires_in=1000)
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue(), key=key) as client:
         events = await open_watch(member, KV(client))
         if reason == "revoked":
@@ -159,7 +159,7 @@ async def test_open_watch_gets_no_event_after_its_credential_ends(
 
 
 async def test_open_watch_outlasts_a_batch_that_exceeds_the_history(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue(history_events=2)))
+    member = await members.start(SERVING, machine=KeyValue(history_events=2))
     events = await open_watch(member, KV(member.group))
     others = [Put("other", b"")] * 50
     await member.group.execute_many([*others, Put("k", b"1"), *others, Put("k", b"2")])

@@ -9,7 +9,7 @@ from mosaik.coordination import KV, Delete, Lock, Put, Range
 from mosaik.machines import KeyValue
 from mosaik.replica.apply.watchers import Watchers
 from tests.coordination.watching import take
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.waiting import until
 
 OTHERS = [Put("other", b"")] * 3
@@ -18,7 +18,7 @@ OTHERS = [Put("other", b"")] * 3
 async def test_watch_from_now_and_lock_outlast_turnovers(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         read, written = Watchers.read, list[bytes]()
 
@@ -40,7 +40,7 @@ async def test_watch_from_now_and_lock_outlast_turnovers(
 async def test_long_results_outlast_turnovers(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv, read = KV(client), KV._read_rest
 
@@ -61,7 +61,7 @@ async def test_long_results_outlast_turnovers(
 async def test_read_starts_again_if_its_hold_is_lost(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue(history_events=1)))
+    member = await members.start(SERVING, machine=KeyValue(history_events=1))
 
     async def read_late(self: KV, rest: Range) -> Any:
         await member.group.execute_many(OTHERS)

@@ -81,7 +81,7 @@ async def test_nodes_and_a_client_find_each_other_without_addresses(
         Network(name, config=config) as two,
         Network(f"not {name}", mdns=True) as other,
     ):
-        groups = [(await members.join(**MEMBER | Settings(host=node))).group for node in (one, two)]
+        groups = [(await members.join(MEMBER, host=node)).group for node in (one, two)]
         await until(lambda: all(len(group.bonds()) == 1 for group in groups))
         async with Client(name, mdns=True, key=KEY, machine=KeyValue(), timeout=60) as client:
             await client.execute(Put("key", b"value"))
@@ -100,7 +100,7 @@ async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_
     await stale.start(lambda: None, SecretKey.generate().peer, lambda: ["127.0.0.1:1"])
     try:
         async with Network(name, mdns=True) as node:
-            group = (await members.join(**MEMBER | Settings(host=node))).group
+            group = (await members.join(MEMBER, host=node)).group
             search = discovery_of(node)._mdns
             assert search is not None
             await until(lambda: search.hints)

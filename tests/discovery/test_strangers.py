@@ -46,9 +46,7 @@ async def test_false_peers_delay_neither_a_bootstrap_nor_a_new_member(
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", FOREVER)
     limits = DiscoveryConfig(max_peers=40)
     for _ in range(3):
-        await members.add(
-            **MEMBER | Settings(network={"discovery": limits, "bootstrap": ()}, memory_links=True)
-        )
+        await members.add(MEMBER, network={"discovery": limits, "bootstrap": ()}, memory_links=True)
     nodes = [member.network for member in members]
     groups = [members[0].join()]
     for node in nodes:
@@ -68,7 +66,7 @@ async def test_false_peers_delay_neither_a_bootstrap_nor_a_new_member(
 async def test_member_client_and_operator_connect_while_strangers_have_no_budget(
     members: Members,
 ) -> None:
-    first = await members.add(**MEMBER | Settings(network={}))
+    first = await members.add(MEMBER, network={})
     assert isinstance(first.network.transport, TlsTransport)
     first.network.transport._budget.charge(FOREVER)
     await first.start()
@@ -76,7 +74,7 @@ async def test_member_client_and_operator_connect_while_strangers_have_no_budget
         await client.execute(Put("key", b"value"))
     async with first.operator() as operator:
         await operator.status()
-    second = await members.join(**MEMBER | Settings(network={}))
+    second = await members.join(MEMBER, network={})
     await until(lambda: len(second.group.bonds()) == 1)
 
 

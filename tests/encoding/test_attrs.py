@@ -15,7 +15,7 @@ from mosaik.errors import CodecError
 from mosaik.testing import MachineHarness
 from tests.blocking.support import ALONE, KEY
 from tests.state_machine.values.holders import holding, machine_with, restored
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ async def test_value_arrives_in_commands_results_events_streams_and_collections(
     line = Line("tea", cost=3)
     harness = MachineHarness(Cart)
     assert [harness.execute(Cart.add(line)) for _ in range(2)] == [[line]] * 2
-    member = await members.start(**SERVING | Settings(consensus=ALONE, machine=Cart, key=KEY))
+    member = await members.start(SERVING, consensus=ALONE, machine=Cart, key=KEY)
     node, group = member.network, member.group
     assert (await group.execute(Cart.add(line))).result == [line]
     assert (await anext(watch(group, type=Line, since=0))).value == line

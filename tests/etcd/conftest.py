@@ -10,7 +10,7 @@ from tests.support.members import Member, Members
 
 @pytest_asyncio.fixture
 async def member(members: Members) -> Member:
-    return await members.start(**with_front())
+    return await members.start(with_front())
 
 
 @pytest_asyncio.fixture

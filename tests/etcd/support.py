@@ -186,7 +186,7 @@ def with_front(*, allow_admin: bool = True, **etcd: Any) -> Settings:
 async def form_voters(members: Members, count: int, settings: Settings) -> None:
     """Form a group of several members `with_front`, and wait until each of them votes."""
     consensus = _CONSENSUS._replace(bootstrap_expect=count)
-    await members.form(count, **settings | Settings(consensus=consensus))
+    await members.form(count, settings, consensus=consensus)
     await asyncio.gather(*(group.when().voter() for group in members.groups))
 
 

@@ -15,7 +15,7 @@ from mosaik.etcd import server
 from mosaik.transport import listener
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, connect, server_of, with_front
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.waiting import until
 
 KEY = GroupKey.generate()
@@ -28,7 +28,7 @@ def authority(tmp_path: Path) -> Authority:
 
 
 async def start_tls_port(members: Members, settings: dict[str, Any]) -> server.EtcdServer:
-    return server_of(await members.start(**with_front(**settings) | Settings(key=KEY)))
+    return server_of(await members.start(with_front(**settings), key=KEY))
 
 
 async def test_rush_beyond_the_places_for_handshakes_is_answered(

@@ -33,7 +33,7 @@ BUGS = [
 
 async def replay(members: Members) -> str:
     """Return the report. The client has its own process, because gRPC's threads do not survive a fork."""
-    member = await members.start(**with_front())
+    member = await members.start(with_front())
     client = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "tests.etcd.differential", "--show=1"),
         f"--replay={etcd_address(member)}",

@@ -18,7 +18,7 @@ from mosaik.etcd.source import Login, Source
 from mosaik.machines.key_value import Grant, Item, Put, Range, key_from_bytes
 from mosaik.machines.key_value.requests import BeginImport
 from tests.etcd.support import Failed, GrpcClient, etcd_address, with_front
-from tests.support.members import Member, Members, Settings
+from tests.support.members import Member, Members
 
 pytestmark = pytest.mark.real_time
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.real_time
 @pytest.fixture
 async def old(tmp_path: Path) -> AsyncIterator[Member]:
     async with Members(tmp_path / "old") as cluster:
-        old = await cluster.start(**with_front() | Settings(key=GroupKey.generate()))
+        old = await cluster.start(with_front(), key=GroupKey.generate())
         await old.group.execute(Grant(600, id=7))
         keys = [key_from_bytes(bytes([byte])) for byte in (*range(256), 1)]
         await asyncio.gather(*(old.group.execute(Put(key, bytes(2000), lease=7)) for key in keys))

@@ -25,7 +25,7 @@ from tests.etcd.support import (
     gateway,
     with_front,
 )
-from tests.support.members import Member, Members, Settings
+from tests.support.members import Member, Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -36,7 +36,7 @@ async def test_maintenance_under_tls_needs_an_operator(
     caplog.set_level(logging.INFO, "mosaik")
     authority = Authority(tmp_path)
     key = GroupKey.generate()
-    member = await members.start(**with_front(**authority.server_only()) | Settings(key=key))
+    member = await members.start(with_front(**authority.server_only()), key=key)
     async with connect(etcd_address(member), authority.context(None)) as client:
         calls: dict[str, dict[str, Any]] = {
             **{name: {} for name in ("UserList", "RoleList", "Defragment", "Hash", "HashKV")},
@@ -61,7 +61,7 @@ async def test_maintenance_under_tls_needs_an_operator(
 
 @pytest.mark.slow
 async def test_move_leader_needs_allow_admin_even_on_loopback(members: Members) -> None:
-    member = await members.start(**with_front(allow_admin=False))
+    member = await members.start(with_front(allow_admin=False))
     async with connect(etcd_address(member)) as client:
         with pytest.raises(Failed, match=r"^7 .*allow_admin"):
             await client.call("MoveLeader", targetID=(await client.call("Status")).leader)
@@ -86,7 +86,7 @@ async def test_move_leader_is_served_by_the_leader_for_a_voter(members: Members)
 async def test_hash_depends_only_on_the_items_at_its_revision(members: Members) -> None:
     hashes = list[int]()
     for value in (b"1", b"1", b"2"):
-        member = await members.start(**with_front() | Settings(key=GroupKey.generate()))
+        member = await members.start(with_front(), key=GroupKey.generate())
         async with connect(etcd_address(member)) as client:
             await client.call("Put", key=b"\xff", value=value)
             first = await client.call("HashKV")

@@ -61,7 +61,7 @@ def tls(authority: Authority) -> ssl.SSLContext:
 
 @pytest_asyncio.fixture
 async def member(authority: Authority, members: Members) -> Member:
-    return await members.start(**with_front(**authority.server_only()) | Settings(key=KEY))
+    return await members.start(with_front(**authority.server_only()), key=KEY)
 
 
 @pytest_asyncio.fixture
@@ -252,7 +252,7 @@ async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
     credential = GroupKey(key._secret).issue("app", role="write")
     if has_tickets:
         members.defaults["steps"] = lambda it: it.require_ticket(DatedValidator())
-    member = await members.start(**with_front(**authority.server_only()) | Settings(key=key))
+    member = await members.start(with_front(**authority.server_only()), key=key)
     async with connect(etcd_address(member), tls) as client:
         with pytest.raises(Failed, match=r"^9 .* accepts no passwords"):
             await client.log_in(credential)
@@ -265,7 +265,7 @@ async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
 async def test_token_replaces_the_rights_of_a_certificate_but_not_its_revocation(
     authority: Authority, members: Members
 ) -> None:
-    member = await members.start(**with_front(**authority.settings()) | Settings(key=KEY))
+    member = await members.start(with_front(**authority.settings()), key=KEY)
     async with connect(etcd_address(member), authority.context("writer")) as client:
         with pytest.raises(Failed, match=r"^9 etcdserver: authentication is not enabled"):
             await client.call("Authenticate", name="root", password="of an etcd")

@@ -13,7 +13,7 @@ from mosaik import GroupKey
 from mosaik.etcd import server
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, connect, etcd_address, with_front
-from tests.support.members import Member, Members, Settings
+from tests.support.members import Member, Members
 from tests.support.probes import replica_of, report_of
 from tests.waiting import until
 
@@ -32,7 +32,7 @@ async def test_port_serves_renewed_certificate_and_keeps_it_over_bad_files(
     authority = Authority(tmp_path)
     settings = authority.settings()
     file = Path(authority.issue("server", days=-0.5))
-    member = await members.start(**with_front(**settings))
+    member = await members.start(with_front(**settings))
     await until(lambda: codes(member) == ["certificate_expired"])
     authority.issue("server", days=0.1)
     await until(lambda: codes(member) == ["certificate_expiring"])
@@ -54,7 +54,7 @@ async def test_credential_is_reported_before_and_after_its_end_until_renewed(
     members: Members,
 ) -> None:
     key = GroupKey.generate()
-    member = await members.start(**with_front() | Settings(key=key))
+    member = await members.start(with_front(), key=key)
     async with connect(etcd_address(member)) as client:
         await client.log_in(key.issue("app", role="write", expires_in=1000))
         await client.call("Put", key=b"a")

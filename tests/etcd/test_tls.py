@@ -35,7 +35,7 @@ def authority(tmp_path: Path) -> Authority:
 
 @pytest_asyncio.fixture
 async def member(authority: Authority, members: Members) -> Member:
-    return await members.start(**with_front(**authority.settings()))
+    return await members.start(with_front(**authority.settings()))
 
 
 async def test_client_needs_a_certificate_of_the_authority(
@@ -188,7 +188,7 @@ async def test_revocation_ends_idle_calls_and_connections(
 def test_large_reply_passes_through_tls_on_uvloop(tmp_path: Path, authority: Authority) -> None:
     async def run() -> None:
         async with Members(tmp_path) as members:
-            member = await members.start(**with_front(**authority.settings()))
+            member = await members.start(with_front(**authority.settings()))
             async with connect(etcd_address(member), authority.context("writer")) as client:
                 await client.call("Put", key=b"a", value=bytes(1 << 20))
                 assert (await client.call("Range", key=b"a")).kvs[0].value == bytes(1 << 20)

@@ -79,7 +79,7 @@ class Victim:
         self.loop = asyncio.new_event_loop()
         self.errors: list[dict[str, Any]] = []
         self.loop.set_exception_handler(lambda _, context: self.errors.append(context))
-        self._members = Members(Path(), **SERVING)
+        self._members = Members(Path(), SERVING)
         self._member = self.loop.run_until_complete(self._members.start())
         self._credentials = self._member.client(Counter())._credentials
         self._link: Link | None = None

@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from mosaik.machines import Counter
-from tests.coordination.cluster import AnyGroup, Cluster
+from tests.coordination.cluster import Cluster
 from tests.simulation.world.node import SimNode
+from tests.support.members import AnyGroup
 
 ADD = Counter.Increment
 

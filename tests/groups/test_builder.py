@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -23,14 +23,13 @@ from mosaik.primitives.ids import Digest
 from mosaik.replica.log.storage_choice import StorageChoice
 from mosaik.storage import Description
 from mosaik.tickets import Expiration, Hs256, Jwt
-from tests.support.fakes import FAST, KEY, FakeNode, FakeStore, World
+from tests.support.fakes import FAST, KEY, FakeNode, FakeStore
+from tests.support.members import Members
 
 
 @pytest_asyncio.fixture
-async def node() -> AsyncIterator[FakeNode]:
-    world = World()
-    yield await world.node()
-    await world.close()
+async def node(members: Members) -> FakeNode:
+    return await members.world.node()
 
 
 async def test_builder_accepts_consensus_config_at_any_stage(node: FakeNode) -> None:

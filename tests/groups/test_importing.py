@@ -16,7 +16,7 @@ from mosaik import ConfigError, ImportStopped, Machine, Rejected, command, query
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown, PermissionDenied
 from mosaik.groups.importing import MAX_ROUND_ROWS, Import, ImportTarget
 from tests.client.processes import with_clients
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 class Journal(Machine, name="journal"):
@@ -39,7 +39,7 @@ def adds(last: int, rejected: int = 0) -> list[Any]:
 
 @pytest.fixture(params=["group", "client"])
 async def handle(request: pytest.FixtureRequest, members: Members) -> AsyncIterator[Any]:
-    member = await members.start(**SERVING | Settings(machine=Journal))
+    member = await members.start(SERVING, machine=Journal)
     async with member.client(Journal()) as client:
         yield client if request.param == "client" else member.group
 

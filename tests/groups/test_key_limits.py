@@ -32,7 +32,7 @@ async def use(group: CounterGroup, keys: str) -> list[str]:
 async def test_limit_is_reported_early_and_entries_replay_under_their_own(
     members: Members, has_snapshot: bool
 ) -> None:
-    member = await members.start(**sole_voter(max_idempotency_keys=16))
+    member = await members.start(sole_voter(max_idempotency_keys=16))
     group = member.group
     assert await use(group, "abc") == []
     assert await use(group, "d") == ["idempotency_keys_nearly_full"]
@@ -43,7 +43,7 @@ async def test_limit_is_reported_early_and_entries_replay_under_their_own(
         await use(group, "f")
     await group.reconfigure(max_idempotency_keys=100)
     assert await use(group, "g") == []
-    group = await member.restart(**sole_voter())
+    group = await member.restart(sole_voter())
     assert group.settings.max_idempotency_keys == 100
     assert (await group.execute(Counter.Increment(0))).result == 6
     assert (await group.inspect()).idempotency_keys == 6

@@ -34,7 +34,7 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.web import http_error
 from tests.client.raw_links import frame, raw_link, receive
 from tests.planting import Change, edits, returns, skips
-from tests.support.members import SERVING, Member, Members, Settings
+from tests.support.members import SERVING, Member, Members
 
 #: How often a `Probe` was "built".
 SEEN: Final = Counter[str]()
@@ -94,7 +94,7 @@ def raw(name: str, count: int, **arguments: Any) -> bytes:
 
 @pytest.fixture
 async def member(members: Members) -> Member:
-    return await members.start(**SERVING | Settings(machine=Shop))
+    return await members.start(SERVING, machine=Shop)
 
 
 async def error_of(send: Callable[[], Awaitable[object]]) -> MosaikError | None:

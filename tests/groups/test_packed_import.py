@@ -53,7 +53,7 @@ from mosaik.state_machine.protocol.events import EventRequest
 from tests.groups.upgrades.rollout import NEW, rollout
 from tests.planting import Change, edits
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import replica_of
 
 
@@ -238,7 +238,7 @@ async def outcome(
 
     machine, seen, skip = Depot(), list[Any](), 0
     credential = KEY.issue("loader", role="write")
-    member = await members.start(**SERVING | Settings(machine=machine))
+    member = await members.start(SERVING, machine=machine)
     async with member.client(Depot(), key=credential) as client:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Import, "_resize", resize)
@@ -376,7 +376,7 @@ async def test_rows_that_exceed_a_limit_only_together_are_applied(
     limit: tuple[Any, str, int], monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     monkeypatch.setattr(*limit)
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     before = await member.group.execute(Depot.fill(0, 0))
     assert await member.group.execute_each(Depot.fill(it, 2000) for it in range(15)) == 15
     assert await member.group.execute(Depot.fill(0, 0)) - before > 15
@@ -387,7 +387,7 @@ async def test_rows_share_entries_and_run_once_and_history_names_their_commands(
     tmp_path: Path, members: Members
 ) -> None:
     Depot.runs.clear()
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     before = await member.group.execute(Depot.put(0, 0))
     await member.group.execute_each(Depot.fill(it, 1) for it in range(127))
     assert await member.group.execute(Depot.put(0, 0)) - before == 8
@@ -403,7 +403,7 @@ async def test_import_of_rows_that_cannot_be_packed_tries_ever_fewer_packs(
 ) -> None:
     monkeypatch.setattr(importing, "_MAX_PACK_PAUSE", 32)
     monkeypatch.setattr(importing, "MAX_ROUND_ROWS", 2)
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     await member.group.execute_each([Depot.identify(0, 0)] * 41)
     assert counts_of(member.group)[PACK_NAME]["deferred"] == 5
 
@@ -411,7 +411,7 @@ async def test_import_of_rows_that_cannot_be_packed_tries_ever_fewer_packs(
 async def test_pack_gives_a_client_no_further_rights(members: Members) -> None:
     encode: Callable[[Any], bytes] = CommandCodec(Depot()).encode_checked
     pack: Any = Pack([encode(Depot.put(1, 1))])
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     async with member.client(Depot(), key=KEY.issue("reader", role="read")) as reader:
         with pytest.raises(PermissionDenied):
             await reader.execute(pack)
@@ -428,7 +428,7 @@ async def test_pack_ends_before_a_call_that_cannot_be_decoded(members: Members) 
     encode = CommandCodec(Depot()).encode_checked
     pack: Any = Pack([encode(Depot.fill(1, 1)), b"\xc1", encode(Depot.fill(2, 1))])
     Depot.runs.clear()
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     async with member.client(Depot()) as client:
         assert (await client.execute(pack)).result == 1
     assert Depot.runs == {"fill": 1}
@@ -437,7 +437,7 @@ async def test_pack_ends_before_a_call_that_cannot_be_decoded(members: Members) 
 async def test_rejection_in_a_pack_runs_no_earlier_row_again(members: Members) -> None:
     Depot.runs.clear()
     rows = [Depot.insert(1, 1) if it % 5 == 4 else Depot.fill(it, 1) for it in range(30)]
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     assert await member.group.execute_each(rows, on_rejected=lambda _row, _error: None) == 25
     assert Depot.runs == {"fill": 24}
 
@@ -445,7 +445,7 @@ async def test_rejection_in_a_pack_runs_no_earlier_row_again(members: Members) -
 async def test_history_command_prints_the_cause_of_each_row(
     tmp_path: Path, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Depot))
+    member = await members.start(SERVING, machine=Depot)
     await member.group.execute_each(Depot.fill(it, 1) for it in range(15))
     await member.group.backup(tmp_path / "backup")
     await member.stop()

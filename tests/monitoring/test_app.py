@@ -91,7 +91,7 @@ async def test_node_without_groups_is_alive_but_not_ready() -> None:
 
 async def test_online_group_appears_in_status_and_metrics(members: Members) -> None:
     async with served_node() as (network, http):
-        await members.start(**new_group_on(network))
+        await members.start(new_group_on(network))
         assert (await http.get("/readyz")).text == "ok\n"
         (report,) = (await http.get("/status")).json()["groups"]
         assert (report["role"], report["leader"]) == ("leader", network.peer.hex())
@@ -103,7 +103,7 @@ async def test_online_group_appears_in_status_and_metrics(members: Members) -> N
 async def test_group_without_a_leader_fails_readiness_but_not_liveness(members: Members) -> None:
     async with served_node() as (network, http):
         for consensus in (ALONE, WAITING):
-            await members.join(**new_group_on(network, consensus=consensus))
+            await members.join(new_group_on(network, consensus=consensus))
         online, waiting = members.groups
         await online.when().online()
         assert (await http.get("/healthz")).status_code == 200
@@ -171,8 +171,8 @@ async def test_report_of_one_group_asks_only_its_members(
 
     monkeypatch.setattr(PeerStatuses, "ask", ask)
     async with served_node() as (network, http):
-        await members.join(**new_group_on(network))
-        shown = (await members.start(**new_group_on(network))).group
+        await members.join(new_group_on(network))
+        shown = (await members.start(new_group_on(network))).group
         for path in ("/dashboard/data", "/status"):
             response = await http.get(path, params={"group": shown.id.short})
             assert shown.id.hex() in response.text
@@ -206,7 +206,7 @@ async def test_app_mounted_under_a_prefix_follows_the_life_of_the_node(members: 
     async with http_client("http://app", transport=transport, follow_redirects=True) as http:
         assert (await http.get("/raft/healthz")).status_code == 503
         async with network:
-            await members.start(**new_group_on(network))
+            await members.start(new_group_on(network))
             for path in (*REPORTS, "/dashboard/main.js"):
                 assert (await http.get(f"/raft{path}")).status_code == 200
             assert (await http.get("/raft")).url.path == "/raft/"
@@ -250,19 +250,19 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(
     password, data = "correct-horse", "a-customer-name"
     served = served_node(identity=identity, config=config, data_dir=tmp_path / "node")
     async with served as (network, http):
-        group = (await members.start(**new_group_on(network, key=key, machine=Leaky))).group
+        group = (await members.start(new_group_on(network, key=key, machine=Leaky))).group
         await group.execute(Leaky.store(data))
         responses = [(await http.get(path)).content for path in REPORTS]
         # Errors take other paths into a report: a machine that raises, and a store that cannot open.
         with pytest.raises(CommandFailed):
             await group.execute(Leaky.fail())
         responses += [(await http.get(path)).content for path in REPORTS]
-        stopping = await members.start(**new_group_on(network, machine=LeakyAndStopping(str, str)))
+        stopping = await members.start(new_group_on(network, machine=LeakyAndStopping(str, str)))
         with pytest.raises(GroupError):
             await stopping.group.execute(Map.Insert("name", data))
         url = f"mariadb://app:{password}@127.0.0.1:1/db"
         await members.join(
-            **new_group_on(network, machine=Leaky, storage=url, consensus=ConsensusConfig())
+            new_group_on(network, machine=Leaky, storage=url, consensus=ConsensusConfig())
         )
         await get_until(http, "/status", 200, "StorageUnavailable")
         await get_until(http, "/readyz", 503, "has ended")
@@ -284,7 +284,7 @@ async def test_status_shows_an_open_database_store_without_its_password(
         url = replace(url, password=url.password or "correct-horse")
         config = Config(storage=StorageSection(url=url.text(password=True)))
         async with served_node(config=config, data_dir=tmp_path) as (network, http):
-            await members.start(**new_group_on(network))
+            await members.start(new_group_on(network))
             responses = [(await http.get(path)).text for path in REPORTS]
     assert [body for body in responses if "://***@" in body]
     assert not [body for body in responses if f":{url.password}@" in body]
@@ -295,7 +295,7 @@ async def test_dashboard_gets_one_of_a_thousand_groups_in_full_and_summaries_of_
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with served_node() as (network, http):
-        await members.join(**new_group_on(network, consensus=WAITING))
+        await members.join(new_group_on(network, consensus=WAITING))
         status = await network.monitor().inspect()
         ids = [Digest(str(number)).hex() for number in range(1000)]
         many = replace(status, groups=tuple(replace(status.groups[0], group=each) for each in ids))

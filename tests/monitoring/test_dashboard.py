@@ -172,7 +172,7 @@ async def test_mounted_page_shows_names_as_text_and_selects_among_groups(
             await expect(health).to_contain_text("This node has joined no group")
             await expect(page.get_by_role("banner")).to_contain_text("<i>markup</i>")
             for consensus in (ALONE, WAITING):
-                await members.join(**new_group_on(network, consensus=consensus))
+                await members.join(new_group_on(network, consensus=consensus))
             online, waiting = members.groups
             await expect(health).to_contain_text("1 other group has a problem")
             await expect(links).to_contain_text([waiting.id.short, online.id.short])

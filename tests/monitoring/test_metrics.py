@@ -29,7 +29,7 @@ from tests.docs.pages import DOCS
 from tests.monitoring.endpoint import MONITORED
 from tests.monitoring.metrics import RULES, dashboard_queries, registry_of
 from tests.services.operations.post_office import Office
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.support.probes import port_of, replica_of
 from tests.waiting import until
 
@@ -71,7 +71,7 @@ async def registry(
 
 
 async def test_metrics_follow_the_group(members: Members) -> None:
-    member = await members.start(**MONITORED)
+    member = await members.start(MONITORED)
     group = member.group
     registry, labels = registry_of(member.network), {"group": group.id.short}
     last = (await group.execute_many([Counter.Increment(1)] * 5)).end
@@ -99,7 +99,7 @@ class Shares(Machine, name="shares"):
 async def test_each_command_counts_once_despite_retries_and_the_replay_after_a_failure(
     members: Members,
 ) -> None:
-    member = await members.start(**MONITORED | Settings(machine=Shares))
+    member = await members.start(MONITORED, machine=Shares)
     for _ in range(2):
         await member.group.execute(Shares.divide(1), idempotency_key="once")
     calls = [member.group.execute(Shares.divide(each)) for each in (1, -1, 2, 0, 3, -1, 0, 4, -1)]
@@ -119,7 +119,7 @@ def test_command_names_beyond_the_limit_share_one_label() -> None:
 
 
 async def test_watchers_and_leases_are_counted_while_they_exist(members: Members) -> None:
-    member = await members.start(**MONITORED | Settings(machine=KeyValue))
+    member = await members.start(MONITORED, machine=KeyValue)
     group = member.group
     value, labels = registry_of(member.network).get_sample_value, {"group": group.id.short}
     watch = asyncio.ensure_future(group.read_events(EventRequest("key", since=0, wait=20)))
@@ -135,7 +135,7 @@ async def test_watchers_and_leases_are_counted_while_they_exist(members: Members
 
 
 async def test_clients_are_counted_while_they_are_connected(members: Members) -> None:
-    member = await members.start(**MONITORED)
+    member = await members.start(MONITORED)
     value, labels = registry_of(member.network).get_sample_value, {"group": member.group.id.short}
     async with member.client(Counter()):
         assert value("mosaik_group_clients", labels) == 1
@@ -145,11 +145,11 @@ async def test_clients_are_counted_while_they_are_connected(members: Members) ->
 async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems(
     members: Members,
 ) -> None:
-    member = await members.start(**MONITORED)
+    member = await members.start(MONITORED)
     registry = registry_of(member.network, max_groups=1)
     await until_log_is_measured(registry)
     series = len(generate_latest(registry).splitlines())
-    omitted = await members.start(**MONITORED | Settings(host=member.host, key=GroupKey.generate()))
+    omitted = await members.start(MONITORED, host=member.host, key=GroupKey.generate())
     await omitted.group.execute(Counter.Increment(1))
     replica_of(omitted.group).state.write_blocker = "disk_full"
     value = registry.get_sample_value

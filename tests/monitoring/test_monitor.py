@@ -14,13 +14,13 @@ from mosaik.errors import GroupTerminated
 from mosaik.machines import Counter
 from tests.monitoring.endpoint import MONITORED
 from tests.services.status.reports import Broken
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
 
 async def test_status_from_another_thread_lists_the_groups(members: Members) -> None:
-    member = await members.start(**MONITORED)
+    member = await members.start(MONITORED)
     status = await asyncio.to_thread(member.network.monitor().status, 20)
     assert (status.peer, status.addresses) == (member.peer.hex(), member.addresses)
     assert [(each.group, each.role) for each in status.groups] == [
@@ -32,7 +32,7 @@ async def test_status_from_another_thread_lists_the_groups(members: Members) -> 
 async def test_blocked_loop_yields_previous_status_with_problem_and_is_measured(
     members: Members,
 ) -> None:
-    member = await members.start(**MONITORED)
+    member = await members.start(MONITORED)
     monitor = member.network.monitor()
     previous = monitor.status()
     with ThreadPoolExecutor() as threads:  # Waiting for the results blocks the event loop.
@@ -44,7 +44,7 @@ async def test_blocked_loop_yields_previous_status_with_problem_and_is_measured(
 
 
 async def test_totals_keep_the_counts_of_a_closed_group(members: Members) -> None:
-    member = await members.add(**MONITORED)
+    member = await members.add(MONITORED)
     for _ in range(2):
         async with await member.start(key=GroupKey.generate()) as group:
             await group.execute(Counter.Increment(1))
@@ -55,7 +55,7 @@ async def test_totals_keep_the_counts_of_a_closed_group(members: Members) -> Non
 async def test_group_that_an_error_ended_is_listed_until_its_handle_is_closed(
     members: Members,
 ) -> None:
-    member = await members.start(**MONITORED | Settings(machine=Broken))
+    member = await members.start(MONITORED, machine=Broken)
     with pytest.raises(GroupTerminated):
         await member.group.execute(Counter.Increment(1))
     await replica_of(member.group).wait_ended()

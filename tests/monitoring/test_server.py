@@ -158,7 +158,7 @@ async def test_rush_beyond_the_limit_is_answered(monkeypatch: pytest.MonkeyPatch
 
 async def test_group_commits_while_every_connection_is_stuck_in_a_request(members: Members) -> None:
     async with served_node() as (network, http):
-        member = await members.start(**new_group_on(network))
+        member = await members.start(new_group_on(network))
         with ExitStack() as stuck:
             for _ in range(server.MAX_CONNECTIONS):
                 stuck.enter_context(connection(network, UNFINISHED))

@@ -76,7 +76,7 @@ def golden_node(directory: str) -> Settings:
 
 
 async def refusal_of_node(members: Members, directory: str, storage: str = "sqlite") -> str:
-    member = await members.join(**golden_node(directory) | Settings(storage=storage))
+    member = await members.join(golden_node(directory), storage=storage)
     group = member.group
     with pytest.raises(GroupTerminated) as raised:
         await group.when().online()
@@ -156,7 +156,7 @@ def test_command_refuses_old_data_unchanged(
 async def test_new_backup_is_not_restored_into_old_directory(
     members: Members, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    member = await members.start(**golden_node("new"))
+    member = await members.start(golden_node("new"))
     group = member.group
     await group.backup("new.backup")
     await member.stop()

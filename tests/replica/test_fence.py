@@ -60,7 +60,7 @@ async def rejoin(member: Member) -> AnyGroup:
 
 async def form_with_fenced(members: Members, storage: str = "sqlite") -> None:
     """Start three counters at 1, except that member 0 has a snapshot with 7."""
-    await members.form(3, **DURABLE | Settings(storage=storage))
+    await members.form(3, DURABLE, storage=storage)
     odd, healthy, _ = members
     await odd.group.execute(ONE)
     odd.machine._value = 7
@@ -92,7 +92,7 @@ async def assert_serves_nothing(group: AnyGroup, directory: Path) -> None:
 async def test_leader_without_snapshots_is_fenced_by_time_and_its_client_moves(
     members: Members, tmp_path: Path
 ) -> None:
-    leader, *_ = await members.form(3, **DURABLE)
+    leader, *_ = await members.form(3, DURABLE)
     odd = leader.group
     async with leader.client(Counter()) as client:
         await client.execute(ONE)
@@ -142,7 +142,7 @@ async def test_fence_outlasts_restart_and_member_votes_until_reset(
 
 @pytest.mark.slow
 async def test_lost_snapshot_is_not_replaced_from_fenced_member(members: Members) -> None:
-    await members.form(3, **DURABLE)
+    await members.form(3, DURABLE)
     groups = members.groups
     await groups[1].execute(ONE)
     await groups[1].snapshot()
@@ -204,7 +204,7 @@ class Stock(Machine, name="stock"):
 
 @pytest.mark.slow
 async def test_command_that_only_fenced_state_accepts_stops_no_member(members: Members) -> None:
-    await members.form(3, **DURABLE | Settings(machine=Stock))
+    await members.form(3, DURABLE, machine=Stock)
     odd, healthy, _ = members.groups
     tamper(odd, count=5)
     await until(lambda: is_fenced(odd) and not odd.is_leader)
@@ -219,7 +219,7 @@ async def test_command_that_only_fenced_state_accepts_stops_no_member(members: M
 
 @pytest.mark.slow
 async def test_commands_in_flight_end_without_result(members: Members) -> None:
-    await members.form(3, **DURABLE)
+    await members.form(3, DURABLE)
     odd, *_ = members.groups
     await members[1].stop()
     sent = odd.execute(ONE)
@@ -254,7 +254,7 @@ async def test_etcd_port_and_watches_end(members: Members) -> None:
 @pytest.mark.slow
 async def test_collection_refuses_local_reads(members: Members) -> None:
     for _ in range(3):
-        await members.add(**DURABLE)
+        await members.add(DURABLE)
     odd, healthy, _ = handles = [
         Dict.writer(each.network, "d", str, int, key=KEY, consensus=CONFIG) for each in members
     ]
@@ -278,7 +278,7 @@ async def test_no_member_is_fenced_without_majority_of_two_voters(
     members: Members, caplog: pytest.LogCaptureFixture, voters: int, count: int, wrong: list[int]
 ) -> None:
     config = fast(bootstrap_expect=voters, max_voters=voters)
-    await members.form(voters, **DURABLE | Settings(consensus=config))
+    await members.form(voters, DURABLE, consensus=config)
     for _ in range(voters, count):
         await members.start()
     groups = members.groups
@@ -306,7 +306,7 @@ async def test_member_with_renamed_class_is_not_fenced(members: Members) -> None
         return Shelf()
 
     for name in ("Box", "Box", "Crate"):
-        await members.add(**DURABLE | Settings(machine=shelf(name)))
+        await members.add(DURABLE, machine=shelf(name))
     await members.form(3)
     groups = members.groups
     put: Any = machine_of(groups[0]).__class__.put()
@@ -331,7 +331,7 @@ async def test_upgrade_that_extends_emitted_record_fences_no_member(members: Mem
 
         return Shop()
 
-    await members.form(3, **DURABLE | Settings(machine=lambda: shop(1)))
+    await members.form(3, DURABLE, machine=lambda: shop(1))
     await members[0].group.execute(machine_of(members[0].group).__class__.place())
     await members[0].group.snapshot()  # The others will take the event from their logs.
     for member in members:
@@ -351,7 +351,7 @@ class Bell(Machine, name="bell"):
 
 
 async def restart_from_snapshots(members: Members, machine: type[Bell]) -> None:
-    await members.form(3, **DURABLE | Settings(machine=machine))
+    await members.form(3, DURABLE, machine=machine)
     await members[0].group.execute(machine.ring())
     runners = [machine_of(each)._mosaik_runner for each in members.groups]
     await until(lambda: all(each.history.revision for each in runners))
@@ -392,7 +392,7 @@ class Accounts(Machine, name="accounts"):
 async def test_restored_member_with_stored_constant_is_fenced_only_for_other_values(
     members: Members,
 ) -> None:
-    await members.form(3, **DURABLE | Settings(machine=Accounts))
+    await members.form(3, DURABLE, machine=Accounts)
     await members[0].group.execute(Accounts.sign_up(1))
     await members[0].group.snapshot()
     await members[0].restart()

@@ -89,7 +89,7 @@ def test_keyboard_interrupt_during_step_ends_group(
     async def submit(group: AnyGroup) -> None:
         await group.execute(Counter.Increment(1))
 
-    group = loop.run_until_complete(members.start(**DISKLESS)).group
+    group = loop.run_until_complete(members.start(DISKLESS)).group
     monkeypatch.setattr(Driver, "_perform_effects", interrupted)
     pending = loop.create_task(submit(group))
     with pytest.raises(KeyboardInterrupt):

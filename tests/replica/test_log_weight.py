@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mosaik import Group, GroupKey, Machine, command
+from mosaik import Group, Machine, command
 from mosaik.replica.snapshots.manager import SnapshotManager
 from tests.planting import returns
 from tests.support.members import Members
@@ -53,16 +53,10 @@ async def test_only_small_entries_make_a_snapshot_due_sooner(
     assert size == pytest.approx(share * STATE, rel=0.2)
 
 
-async def test_rows_in_a_file_make_no_snapshot_due_sooner(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node = (member := await members.add(machine=Notes, snapshots={"size": 1000})).node
-    with_key = node.groups.with_key
-
-    def with_rows_in_file(key: GroupKey) -> Any:
-        return with_key(key).with_row_storage("file")
-
-    monkeypatch.setattr(node.groups, "with_key", with_rows_in_file)
+async def test_rows_in_a_file_make_no_snapshot_due_sooner(members: Members) -> None:
+    member = await members.add(
+        machine=Notes, snapshots={"size": 1000}, steps=lambda stage: stage.with_row_storage("file")
+    )
     group = await member.start()
     await group.execute(Notes.put(0, STATE))
     await group.snapshot()

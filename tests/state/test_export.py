@@ -23,7 +23,7 @@ from mosaik.schema.model import Schema
 from mosaik.state import State, StateReader
 from mosaik.state.export import table
 from tests.platforms import needs_posix
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 SECRET = pydantic.SecretStr("hunter2")
 AT = datetime(2026, 3, 1, tzinfo=UTC)
@@ -67,7 +67,7 @@ class Shop(Machine, name="shop"):
 @pytest.fixture
 async def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members) -> StateReader:
     monkeypatch.chdir(tmp_path)
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     await member.group.execute_many([Shop.fill(), Shop.tangle()])
     await member.group.backup("backup")
     await member.stop()
@@ -181,7 +181,7 @@ async def test_csv_export_warns_of_formulas_and_keeps_them_exact(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    member = await members.start(**SERVING | Settings(machine=Sheet))
+    member = await members.start(SERVING, machine=Sheet)
     await member.group.backup("backup")
     await member.stop()
     for format, count in (("jsonl", 0), ("csv", 1)):

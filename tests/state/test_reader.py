@@ -22,7 +22,7 @@ from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
 from tests.replica.snapshots.harness import running
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 class Color(Enum):
@@ -105,7 +105,7 @@ class Zoo(Machine, name="zoo"):
 async def test_state_shows_everyday_values_and_finds_keys_by_value_or_text(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Zoo))
+    member = await members.start(SERVING, machine=Zoo)
     async with member.operator() as operator:
         await member.group.execute(Zoo.fill())
         state = await operator.state()
@@ -125,7 +125,7 @@ async def test_history_names_callers_and_timers_and_leaves_no_file(
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     credential = KEY.issue("admin", role="operator")
-    member = await members.start(**SERVING | Settings(machine=Zoo))
+    member = await members.start(SERVING, machine=Zoo)
     async with member.operator(key=credential) as operator:
         async with member.client(Zoo(), key=credential) as client:
             await client.execute(Zoo.enter("ann"))
@@ -151,7 +151,7 @@ async def test_history_names_callers_and_timers_and_leaves_no_file(
 
 async def test_state_is_denied_below_the_operator_role(members: Members) -> None:
     credential = KEY.issue("app", role="write")
-    member = await members.start(**SERVING | Settings(machine=Zoo))
+    member = await members.start(SERVING, machine=Zoo)
     async with member.operator(key=credential) as operator:
         with pytest.raises(PermissionDenied):
             await operator.state()
@@ -163,7 +163,7 @@ async def test_state_is_denied_below_the_operator_role(members: Members) -> None
 async def test_state_of_key_value_points_to_its_command(
     members: Members, has_snapshot: bool
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with member.operator() as operator:
         if has_snapshot:
             await member.group.snapshot()

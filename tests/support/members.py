@@ -13,7 +13,8 @@ A member is the library's real replica. It runs on a `FakeNode`, which has in-me
 discovery, or on a real `Network` if it has the setting ``network``. Whatever still runs at the end of a test
 is closed.
 
-A feature adds constants of `Settings` and functions over `Member`, and no harness of its own.
+Each method takes presets of `Settings`, and then single ones: ``members.start(SERVING, machine=Shop)``.
+A feature adds presets and functions over `Member`, and no harness of its own.
 """
 
 from __future__ import annotations
@@ -73,12 +74,19 @@ SERVING: Final = Settings(
 )
 
 
+def _merged(*layers: Settings) -> Settings:
+    merged = Settings()
+    for layer in layers:
+        merged.update(layer)
+    return merged
+
+
 class Member:
     """A node and its replica of one group. Settings that a method gets also hold for later starts.
 
     Attributes:
         host: The node. `node` and `network` are the same object, with the type of its kind.
-        group: The handle of the last start.
+        group: The handle of the last start. Close it before the next.
         machine: The state machine of the last start.
         storage: What ``with_log_storage`` got at the last start.
     """
@@ -114,9 +122,9 @@ class Member:
     def addresses(self) -> tuple[str, ...]:
         return self.host.transport.addresses
 
-    async def open(self, **changes: Unpack[Settings]) -> None:
+    async def open(self, *presets: Settings, **changes: Unpack[Settings]) -> None:
         """Start the node unless it runs. Do not join the group."""
-        self.settings.update(changes)
+        self.settings.update(_merged(*presets, changes))
         if "host" in self.settings:
             self.host = self.settings["host"]
         elif "network" not in self.settings:
@@ -125,10 +133,10 @@ class Member:
             self.host = self._open_network = await self._start_network(self.settings["network"])
         self.peer = self.host.peer
 
-    def join(self, **changes: Unpack[Settings]) -> AnyGroup:
+    def join(self, *presets: Settings, **changes: Unpack[Settings]) -> AnyGroup:
         """Join the group on the running node, without waiting for it."""
         settings = self.settings
-        settings.update(changes)
+        settings.update(_merged(*presets, changes))
         machine = settings.get("machine", Counter)
         self.machine = machine if isinstance(machine, StateMachine) else machine()
         storage = settings.get("storage", "sqlite")
@@ -145,9 +153,9 @@ class Member:
         self.group = (stage if storage is None else stage.with_log_storage(self.storage)).join()
         return self.group
 
-    async def start(self, **changes: Unpack[Settings]) -> AnyGroup:
+    async def start(self, *presets: Settings, **changes: Unpack[Settings]) -> AnyGroup:
         """Start the node, join the group, and wait until this member is online."""
-        await self.open(**changes)
+        await self.open(*presets, **changes)
         await self.join().when().online()
         return self.group
 
@@ -157,9 +165,9 @@ class Member:
             await self.group.close()
         await self._close_network()
 
-    async def restart(self, **changes: Unpack[Settings]) -> AnyGroup:
+    async def restart(self, *presets: Settings, **changes: Unpack[Settings]) -> AnyGroup:
         await self.stop()
-        return await self.start(**changes)
+        return await self.start(*presets, **changes)
 
     def client(self, machine: AnyMachine, **options: Any) -> Client[Any, Any, Any]:
         """Return a client that dials this member first. The caller opens and closes it."""
@@ -226,10 +234,10 @@ class Members(list[Member]):
         voters: The ``bootstrap_expect`` of members whose settings name none.
     """
 
-    def __init__(self, root: Path, **defaults: Unpack[Settings]) -> None:
+    def __init__(self, root: Path, *presets: Settings, **defaults: Unpack[Settings]) -> None:
         super().__init__()
         self.world = World()
-        self.defaults = defaults
+        self.defaults = _merged(*presets, defaults)
         self.voters = 1
         self._directory = root
 
@@ -237,34 +245,36 @@ class Members(list[Member]):
     def groups(self) -> list[AnyGroup]:
         return [member.group for member in self]
 
-    async def add(self, **settings: Unpack[Settings]) -> Member:
+    async def add(self, *presets: Settings, **settings: Unpack[Settings]) -> Member:
         """Add a member and start its node. It does not join the group yet."""
         member = Member(
             self, {"directory": self._directory / f"member-{len(self)}", **self.defaults}
         )
         self.append(member)
-        await member.open(**settings)
+        await member.open(*presets, **settings)
         return member
 
-    async def join(self, **settings: Unpack[Settings]) -> Member:
+    async def join(self, *presets: Settings, **settings: Unpack[Settings]) -> Member:
         """Add a member that joins the group, without waiting for it."""
-        member = await self.add(**settings)
+        member = await self.add(*presets, **settings)
         member.join()
         return member
 
-    async def start(self, **settings: Unpack[Settings]) -> Member:
+    async def start(self, *presets: Settings, **settings: Unpack[Settings]) -> Member:
         """Add a member, and wait until it is online. The first one bootstraps a group of its own."""
-        member = await self.add(**settings)
+        member = await self.add(*presets, **settings)
         await member.start()
         return member
 
-    async def form(self, voters: int, **defaults: Unpack[Settings]) -> list[Member]:
+    async def form(
+        self, voters: int, *presets: Settings, **defaults: Unpack[Settings]
+    ) -> list[Member]:
         """Bootstrap the group, and return its members with the leader first.
 
         The settings also hold for members that are added later. For voters that differ, `add` those first.
         """
         self.voters = voters
-        self.defaults.update(defaults)
+        self.defaults.update(_merged(*presets, defaults))
         while len(self) < voters:
             await self.add()
         for member in self:

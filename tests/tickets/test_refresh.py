@@ -73,7 +73,7 @@ async def test_add_ticket_keeps_an_expired_token_within_a_groups_leeway(
 ) -> None:
     late = token(node, -10, iss="a")
     validator = Jwt.with_key(HS).allow_issuer("a").leeway(600)
-    await members.join(**MEMBER | Settings(host=node, steps=requiring(validator)))
+    await members.join(MEMBER, host=node, steps=requiring(validator))
     node.discovery().add_ticket(late)
     node.discovery().add_ticket(token(node, 600, iss="b"))
     assert late in node.discovery().me().tickets
@@ -104,10 +104,8 @@ async def test_refreshing_opaque_tickets_keeps_the_ticket_of_another_group(
     members: Members, node: Network, seconds: int, padding: int
 ) -> None:
     front, back = Passes("front"), Passes("back")
-    await members.join(**MEMBER | Settings(host=node, steps=requiring(front)))
-    await members.join(
-        **MEMBER | Settings(host=node, steps=requiring(back), key=GroupKey.generate())
-    )
+    await members.join(MEMBER, host=node, steps=requiring(front))
+    await members.join(MEMBER, host=node, steps=requiring(back), key=GroupKey.generate())
     node.discovery().add_ticket(pass_for("back", 300))
     for number in range(MANY):
         assert node.discovery().add_ticket(pass_for("front", seconds + number, padding))
@@ -126,10 +124,8 @@ async def test_validator_with_methods_bonds_like_one_with_attributes(
         await peer.discovery().dial(*node.addresses)
         for each in (node, peer):
             each.discovery().add_ticket(pass_for("front", 600))
-        member = await members.join(
-            **MEMBER | Settings(host=node, steps=requiring(Passes("front")))
-        )
-        await members.join(**MEMBER | Settings(host=peer, steps=requiring(Attributes())))
+        member = await members.join(MEMBER, host=node, steps=requiring(Passes("front")))
+        await members.join(MEMBER, host=peer, steps=requiring(Attributes()))
         await until(lambda: member.group.bonds().contains_peer(peer.peer))
 
 

@@ -19,7 +19,7 @@ from mosaik.machines import KeyValue
 from mosaik.replica.identity.key import shared_secret
 from mosaik.web import server_sent_events
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.web.settings import VOLATILE
 
 
@@ -45,7 +45,7 @@ class Browser:
 
 @pytest.fixture
 async def kv(members: Members) -> KV:
-    group = (await members.start(**VOLATILE | Settings(machine=KeyValue(history_events=4)))).group
+    group = (await members.start(VOLATILE, machine=KeyValue(history_events=4))).group
     return KV(group)
 
 
@@ -152,7 +152,7 @@ async def test_stream_without_since_resumes_on_a_worker_with_any_key_of_the_grou
     members: Members,
 ) -> None:
     browser = Browser()
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     async with (
         member.client(KeyValue()) as holder,
         member.client(KeyValue(), key=KEY.issue("web", role="read")) as web,
@@ -185,7 +185,7 @@ class Users(Machine, name="users", events=[User]):
 
 async def test_model_arrives_as_one_line_of_json_without_its_secret(members: Members) -> None:
     browser = Browser()
-    group = (await members.start(**VOLATILE | Settings(machine=Users))).group
+    group = (await members.start(VOLATILE, machine=Users)).group
     await group.execute(Users.add("ann\n\nevent: reset"))
     await browser.read(watch(group, type=User, since=0))
     assert browser.value == {"name": "ann\n\nevent: reset", "password": "**********"}
@@ -198,7 +198,7 @@ async def test_containers_and_text_classes_arrive_as_json(members: Members) -> N
             self.emit("added", (deque([1]), Table({"a": 2}), PurePosixPath("/b")))
 
     browser = Browser()
-    group = (await members.start(**VOLATILE | Settings(machine=Feed))).group
+    group = (await members.start(VOLATILE, machine=Feed)).group
     await group.execute(Feed.add())
     await browser.read(watch(group, since=0))
     assert browser.value == [[1], {"a": 2}, "/b"]
@@ -206,7 +206,7 @@ async def test_containers_and_text_classes_arrive_as_json(members: Members) -> N
 
 async def test_event_of_another_type_gives_a_reset_and_fails_once(members: Members) -> None:
     browser = Browser()
-    group = (await members.start(**VOLATILE | Settings(machine=Users))).group
+    group = (await members.start(VOLATILE, machine=Users)).group
     await group.execute(Users.add("ann"))
     with pytest.raises(CodecError):
         await browser.read(watch(group, type=int, since=0))

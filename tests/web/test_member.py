@@ -15,7 +15,7 @@ from mosaik.web import Member, error_handler
 from tests.client.settings import OVER_TLS
 from tests.docs.pages import ROOT
 from tests.support.fakes import KEY
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.web.settings import VOLATILE
 
 
@@ -72,7 +72,7 @@ async def test_member_with_a_credential_connects_and_has_only_its_rights(
     KEY.write_file("group.key")
     KEY.issue("web", role="read").write_file("web.key")
     monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", "group.key")
-    server = await members.join(**OVER_TLS | Settings(machine=Buggy))
+    server = await members.join(OVER_TLS, machine=Buggy)
     Path("mosaik.toml").write_text(
         f'network = {{ name = "app", bootstrap = ["{server.addresses[0]}"] }}\n'
         'group.key_file = "web.key"'
@@ -87,7 +87,7 @@ async def test_bug_goes_to_the_log_and_not_into_the_response(
     caplog: pytest.LogCaptureFixture, members: Members
 ) -> None:
     pytest.importorskip("starlette")
-    group = (await members.start(**VOLATILE | Settings(machine=Buggy))).group
+    group = (await members.start(VOLATILE, machine=Buggy)).group
     with pytest.raises(CommandFailed) as raised:
         await group.execute(Buggy.add(0))
     caplog.clear()

@@ -10,7 +10,7 @@ import pytest
 from mosaik import Machine, errors, query
 from mosaik.machines import Counter
 from mosaik.web import HttpError, http_error
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.web.settings import VOLATILE
 
 #: A new class of error fails the test until it is listed here.
@@ -100,7 +100,7 @@ def test_rejection_chooses_its_status(base: type[Exception]) -> None:
 
 
 async def test_overlong_idempotency_key_is_a_bad_request(members: Members) -> None:
-    group = (await members.start(**VOLATILE | Settings(machine=Counter))).group
+    group = (await members.start(VOLATILE, machine=Counter)).group
     with pytest.raises(errors.ConfigError) as raised:
         await group.execute(Counter.Increment(1), idempotency_key="k" * 1025)
     assert http_error(raised.value).status == 400
@@ -116,7 +116,7 @@ class Ranges(Machine, name="ranges"):
 async def test_request_is_blamed_for_its_argument_but_not_for_the_result(
     stop: int, status: int, members: Members
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Ranges))
+    member = await members.start(SERVING, machine=Ranges)
     async with member.client(Ranges()) as client:
         with pytest.raises(errors.CodecError) as raised:
             await client.query(Ranges.below(stop))

@@ -53,7 +53,7 @@ async def test_issued_credential_works_until_it_is_revoked(
     monkeypatch.chdir(tmp_path)
     assert "--key-file" in await run("key issue web --role write --output web.key", 2)
     KEY.write_file("group.key")
-    member = await members.add(**EMBEDDED)
+    member = await members.add(EMBEDDED)
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nbootstrap = ["{member.addresses[0]}"]\n'
         '[group]\nkey_file = "group.key"\n'

@@ -142,7 +142,7 @@ async def node(
     monkeypatch.setitem(sys.modules, "store", sys.modules[__name__])
     monkeypatch.setenv("MOSAIK_CLIENTS__TIMEOUT", "60")
     KEY.write_file("group.key")
-    member = await members.add(**EMBEDDED)
+    member = await members.add(EMBEDDED)
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "store:Store"\n'

@@ -39,7 +39,7 @@ STUBBORN = (
 async def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members) -> AnyGroup:
     """Run a member, and name it in the environment."""
     KEY.write_file(tmp_path / "group.key")
-    member = await members.add(**EMBEDDED)
+    member = await members.add(EMBEDDED)
     monkeypatch.setenv("MOSAIK_NETWORK__NAME", "app")
     monkeypatch.setenv("MOSAIK_NETWORK__BOOTSTRAP", member.addresses[0])
     monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", str(tmp_path / "group.key"))

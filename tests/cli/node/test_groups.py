@@ -173,7 +173,7 @@ async def test_node_keeps_running_after_a_removal_has_made_it_leave(members: Mem
     def report(event: str, **_: object) -> None:
         events.append(event)
 
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     watching = asyncio.create_task(run._watch(member.group, report))
     await until(lambda: "online" in events)
     await leave(replica_of(member.group), end_cluster=True)

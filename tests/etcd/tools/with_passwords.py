@@ -102,7 +102,7 @@ async def test_aetcd_which_has_no_tls_logs_in_on_loopback(
 ) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     aetcd: Any = pytest.importorskip("aetcd", reason="pip install aetcd")
-    member = await members.start(**with_front() | Settings(key=KEY))
+    member = await members.start(with_front(), key=KEY)
     async with aetcd.Client(
         *HostPort.parse(etcd_address(member)), username="app", password=PASSWORD
     ) as client:

@@ -89,8 +89,8 @@ def group_named(name: str, machine: AnyMachine, consensus: ConsensusConfig = ALO
 
 async def test_acknowledged_writes_stay_with_their_results(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
-        shop = await member.start(**group_named("shop", Shop(), THREE))
-        kv = await member.start(**group_named("kv", KeyValue(), THREE))
+        shop = await member.start(group_named("shop", Shop(), THREE))
+        kv = await member.start(group_named("kv", KeyValue(), THREE))
         assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()
         for revision, number in enumerate(range(ACKNOWLEDGED), 2):
             item = await kv.query(Get(str(number)))
@@ -123,7 +123,7 @@ async def open_shop(shop: AnyGroup) -> list[tuple[str, str]]:
 
 async def test_each_timer_and_task_runs_once_with_its_zone(members: Members) -> None:
     async with restored_node(members) as member:
-        shop = await member.start(**group_named("shop", Shop(), THREE))
+        shop = await member.start(group_named("shop", Shop(), THREE))
         assert len(await shop.tasks.list(state="failed")) == 4
         assert await open_shop(shop) == expected_notes()
         assert (await shop.query(Shop.indexed()))[0].stamp == repr(NIGHT)
@@ -134,7 +134,7 @@ async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key(
     members: Members,
 ) -> None:
     async with restored_node(members, are_timers_due=False) as member:
-        shop = await member.start(**group_named("shop", Shop(), THREE))
+        shop = await member.start(group_named("shop", Shop(), THREE))
         assert (shop.settings.read_lease, shop.settings.max_voters) == (0.25, THREE.max_voters)
         assert shop.settings.max_idempotency_keys == 9000
         for name in "early", "late":
@@ -152,9 +152,9 @@ async def test_settings_and_revocations_stay_and_a_failure_has_used_no_key(
 @pytest.mark.slow
 async def test_empty_member_fetches_the_converted_state(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
-        first = await member.start(**group_named("shop", Shop(), THREE))
+        first = await member.start(group_named("shop", Shop(), THREE))
         other = await members.add(network={"name": NETWORK})
-        second = await other.start(**group_named("shop", Shop(), THREE))
+        second = await other.start(group_named("shop", Shop(), THREE))
         assert await second.query(Shop.indexed()) == await first.query(Shop.indexed())
         assert await second.timers.list() == await first.timers.list()
 
@@ -163,7 +163,7 @@ async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_mea
     members: Members,
 ) -> None:
     async with restored_node(members) as member:
-        diary = await member.start(**group_named("diary", Diary()))
+        diary = await member.start(group_named("diary", Diary()))
         for key in "early", "late":
             assert (await diary.execute(Diary.keep(), idempotency_key=key)).result == ITEM
         with pytest.raises(Taken) as taken:
@@ -175,7 +175,7 @@ async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_mea
 
 async def test_results_rejections_and_a_deleted_field_keep_their_meaning(members: Members) -> None:
     async with restored_node(members) as member:
-        kiosk = await member.start(**group_named("kiosk", Kiosk()))
+        kiosk = await member.start(group_named("kiosk", Kiosk()))
         tea, sold = Position("tea"), Sold("tea", Kind.SOLD)
         for key, call in ("early", Kiosk.sell(tea, 1, DELAY)), ("late", Kiosk.sell(tea, 10)):
             assert (await kiosk.execute(call, idempotency_key=key)).result == sold
@@ -198,7 +198,7 @@ async def test_results_rejections_and_a_deleted_field_keep_their_meaning(members
 
 async def test_plain_machine_without_snapshots_replays_the_same_commands(members: Members) -> None:
     async with restored_node(members) as member:
-        ledger = await member.start(**group_named("ledger", SecondLedger()))
+        ledger = await member.start(group_named("ledger", SecondLedger()))
         repeated = await ledger.execute(Booking(NIGHT, LOOKALIKE), idempotency_key="first")
         assert repeated.result == [Booking(NIGHT_IN_UTC, LOOKALIKE)]
         assert [each.text for each in await ledger.query(None)] == [LOOKALIKE, "migrated", "second"]
@@ -208,7 +208,7 @@ async def test_plain_machine_without_snapshots_replays_the_same_commands(members
 @pytest.mark.slow
 async def test_purged_group_keeps_its_keys_and_only_the_later_results(members: Members) -> None:
     async with restored_node(members) as member:
-        shop = await member.start(**group_named("purged", Shop()))
+        shop = await member.start(group_named("purged", Shop()))
         with pytest.raises(OutcomeUnknown):  # 0.12.0 did not keep whether it was rejected.
             await shop.execute(Shop.place(1, NIGHT), idempotency_key="before")
         assert (await shop.execute(Shop.place(2, NIGHT), idempotency_key="after")).result.count == 2
@@ -217,14 +217,14 @@ async def test_purged_group_keeps_its_keys_and_only_the_later_results(members: M
 
 async def test_group_in_memory_keeps_the_keys_of_its_leases(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
-        kv = await member.start(**group_named("memory", KeyValue()))
+        kv = await member.start(group_named("memory", KeyValue()))
         assert await kv.query(Get("early")) is not None
         assert await kv.query(Get("late")) is not None
 
 
 async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
-        group = await member.start(**group_named("keys", Counter()))
+        group = await member.start(group_named("keys", Counter()))
         credential = key_of("keys").issue("web", role="write")
         web = member.client(Counter(), key=credential)
         async with web:
@@ -239,7 +239,7 @@ async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit(members: Me
 @pytest.mark.slow
 async def test_repeat_after_a_later_purge_learns_whether_it_was_rejected(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
-        kiosk = await member.start(**group_named("kiosk", Kiosk()))
+        kiosk = await member.start(group_named("kiosk", Kiosk()))
         await kiosk.purge()
         with pytest.raises(ResultUnavailable):
             await kiosk.execute(Kiosk.sell(Position("tea"), 1, DELAY), idempotency_key="early")
@@ -262,6 +262,6 @@ async def test_query_waits_while_a_large_index_is_built_again(
     edits(planning.index_sweeps, "needs_slices(rows, source)", "True").plant(monkeypatch)
     edits(planning.start_sweeps, "now_ms + 1,", "now_ms + 1000,").plant(monkeypatch)
     async with restored_node(members, are_timers_due=False) as member:
-        shop = await member.start(**group_named("shop", Shop(), THREE))
+        shop = await member.start(group_named("shop", Shop(), THREE))
         assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()
     assert failed

@@ -14,7 +14,7 @@ from mosaik.errors import MosaikError, OutcomeUnknown
 from mosaik.groups import Consistency, Group
 from mosaik.machines import Map
 from mosaik.testing.linearizability import History, MapModel, Operation, check_linearizable
-from tests.support.members import DISKLESS, AnyGroup, Members, Settings
+from tests.support.members import DISKLESS, AnyGroup, Members
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 from tests.testing.linearizability.vacuity import assert_not_vacuous
@@ -98,7 +98,7 @@ class Recorder:
 
 
 async def recorded(members: Members, seed: int) -> tuple[list[Operation], list[tuple[int, int]]]:
-    await members.form(3, **DISKLESS | Settings(machine=lambda: Map(str, int)))
+    await members.form(3, DISKLESS, machine=lambda: Map(str, int))
     recorder = Recorder(members.groups, seed)
     operations = await recorder.run(members)
     await members.stop()

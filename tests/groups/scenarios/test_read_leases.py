@@ -151,7 +151,7 @@ async def test_query_that_waits_for_an_entry_of_a_lost_leader_asks_the_next_one(
 
 
 async def test_caller_that_only_reads_lets_the_loop_run(members: Members) -> None:
-    group = (await members.start(**sole_voter())).group
+    group = (await members.start(sole_voter())).group
     await group.reconfigure(read_lease=2)
     await group.query(Counter.Value())
     other = asyncio.create_task(asyncio.sleep(0))
@@ -161,7 +161,7 @@ async def test_caller_that_only_reads_lets_the_loop_run(members: Members) -> Non
 
 
 async def test_query_after_a_pause_of_one_lease_needs_a_round(members: Members) -> None:
-    group = (await members.start(**sole_voter())).group
+    group = (await members.start(sole_voter())).group
     await group.reconfigure(read_lease=2)
     await group.query(Counter.Value())
     await asyncio.sleep(2)
@@ -171,11 +171,11 @@ async def test_query_after_a_pause_of_one_lease_needs_a_round(members: Members) 
 
 
 async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(members: Members) -> None:
-    member = await members.start(**sole_voter(read_lease=0.02, max_voters=3))
+    member = await members.start(sole_voter(read_lease=0.02, max_voters=3))
     group = member.group
     await group.execute(Counter.Increment(1))
     await group.snapshot()
-    group = await member.restart(**sole_voter())
+    group = await member.restart(sole_voter())
     assert (group.settings.read_lease, group.settings.max_voters) == (0.02, 3)
     assert await group.query(Counter.Value()) == 1
     assert (await group.reconfigure(max_voters=4)).read_lease == 0.02

@@ -20,7 +20,7 @@ def peers_in(group: CounterGroup) -> list[bytes]:
 
 
 async def test_remove_takes_crashed_follower_out_of_voters(members: Members) -> None:
-    _, victim, _ = await members.form(3, **DISKLESS)
+    _, victim, _ = await members.form(3, DISKLESS)
     rest = [member.group for member in members if member is not victim]
     victim.node.crash()
     await rest[0].remove(victim.peer)
@@ -31,7 +31,7 @@ async def test_remove_takes_crashed_follower_out_of_voters(members: Members) -> 
 @pytest.mark.slow
 async def test_remove_on_lagging_node_catches_up_first(members: Members) -> None:
     """The node's stale configuration does not list the peer yet."""
-    leader, behind, _ = await members.form(3, **DISKLESS)
+    leader, behind, _ = await members.form(3, DISKLESS)
     members.world.hub.isolate(behind.peer)
     newcomer = await members.join()
     await until(lambda: newcomer.peer in peers_in(leader.group))
@@ -44,7 +44,7 @@ async def test_remove_on_lagging_node_catches_up_first(members: Members) -> None
 
 async def test_remove_of_just_crashed_leader_waits_for_election(members: Members) -> None:
     """The others still consider it the leader, and must elect another one first."""
-    leader, one, other = await members.form(3, **DISKLESS)
+    leader, one, other = await members.form(3, DISKLESS)
     leader.node.crash()
     await one.group.remove(leader.peer)
     await other.group.execute(Counter.Increment(1))
@@ -52,7 +52,7 @@ async def test_remove_of_just_crashed_leader_waits_for_election(members: Members
 
 
 async def test_remove_of_own_node_is_refused_with_hint(members: Members) -> None:
-    _, follower, _ = await members.form(3, **DISKLESS)
+    _, follower, _ = await members.form(3, DISKLESS)
     with pytest.raises(GroupError, match=r"use leave\(\)"):
         await follower.group.remove(follower.peer)
     await follower.group.execute(Counter.Increment(1))

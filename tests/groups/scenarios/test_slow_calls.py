@@ -29,7 +29,7 @@ from mosaik.services.server.connection import ClientConnection
 from mosaik.services.server.stalled import StalledQueries
 from mosaik.transport.contract import CloseReason
 from tests.planting import Change, edits, returns, skips
-from tests.support.members import SERVING, AnyGroup, Members, Settings
+from tests.support.members import SERVING, AnyGroup, Members
 from tests.support.probes import port_of, requests_of
 from tests.waiting import until
 
@@ -175,7 +175,7 @@ async def test_write_passes_the_slow_queries_of_other_groups_on_its_loop(members
         others: list[AnyGroup] = []
         for number in range(4):
             key = GroupKey.from_secret(f"the key of another group, {number}")
-            other = await members.add(**SERVING | Settings(host=members[0].host))
+            other = await members.add(SERVING, host=members[0].host)
             others.append(other.join(key=key))
             await others[-1].execute(Meter.add())
         reports = [each.query(Meter.report("")) for each in others for _ in range(5)]

@@ -27,7 +27,7 @@ async def test_status_shows_zones_and_warns_if_one_of_several_holds_the_quorum(
     members: Members, zones: str
 ) -> None:
     for zone in zones:
-        (await members.add(**DISKLESS)).node.zone = zone
+        (await members.add(DISKLESS)).node.zone = zone
     await members.form(3)
     group = members[0].group
     core = port_of(group).core

@@ -153,6 +153,6 @@ async def total_with(member: Member, machine: type[V1]) -> int:
 async def start_error(member: Member, **changes: Unpack[Settings]) -> BaseException | None:
     """Start the member, and return the error that ends its group before it is online."""
     with pytest.raises(GroupTerminated) as raised:
-        await member.start(**changes)
+        await member.start(changes)
     await member.stop()
     return raised.value.__cause__

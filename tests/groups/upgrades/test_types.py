@@ -21,7 +21,7 @@ from mosaik.state_machine.values.unknown import replace_unknown_literals
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import MANUAL_UPGRADE, start_error
 from tests.machines.machine.returned.shop import RENAMED, fee, shop
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 def release(version: int) -> Any:
@@ -88,7 +88,7 @@ async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields(
     members: Members,
 ) -> None:
     members.defaults = {}
-    member = await members.start(**SERVING | Settings(machine=NEW.Queue))
+    member = await members.start(SERVING, machine=NEW.Queue)
     async with member.client(OLD.Queue()) as client:
         assert client.machine_version == 2
         await member.group.execute(NEW.Queue.submit(NEW.Job(NEW.Kind.SMS, "fast", NEW.Retry([1]))))

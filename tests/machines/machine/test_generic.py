@@ -11,7 +11,7 @@ import pytest
 from mosaik import Machine, Table, command, query
 from mosaik.errors import CodecError, ConfigError
 from mosaik.testing import MachineHarness
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -63,7 +63,7 @@ def test_generic_machine_takes_its_types_from_a_subscript_or_a_base(cls: Any, va
 
 
 async def test_generic_machine_serves_a_client(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Cache[str, Point]))
+    member = await members.start(SERVING, machine=Cache[str, Point])
     async with member.client(Points()) as client:
         assert (await client.execute(Points.put("a", value=Point(1)))).result == Point(1)
 

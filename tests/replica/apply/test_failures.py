@@ -185,7 +185,7 @@ async def test_command_failed_from_a_state_machine_stays_a_result(tmp_path: Path
 async def test_retry_with_the_key_of_a_failed_command_takes_effect_once_with_fixed_code(
     members: Members,
 ) -> None:
-    member = await members.add(**ALONE)
+    member = await members.add(ALONE)
     for machine in (Ledger(), Ledger(), Fixed(), Fixed()):
         await member.open()
         group = member.join(machine=machine)
@@ -253,7 +253,7 @@ PATIENT = DISKLESS | Settings(consensus={"forward_timeout": 10.0, "query_timeout
 async def test_graceful_restart_under_failing_commands_halts_nothing(
     members: Members, restarted: int
 ) -> None:
-    leader_first = await members.form(3, **PATIENT | Settings(machine=Ledger))
+    leader_first = await members.form(3, PATIENT, machine=Ledger)
     await members[0].group.execute(Ledger.divide(1))
     for group in members.groups:
         await group.query(Ledger.all())
@@ -272,8 +272,8 @@ async def test_graceful_restart_under_failing_commands_halts_nothing(
 async def test_state_machine_that_raises_on_one_replica_stops_only_that_one(
     members: Members,
 ) -> None:
-    await members.add(**PATIENT | Settings(machine=Brittle))
-    await members.form(3, **PATIENT)
+    await members.add(PATIENT, machine=Brittle)
+    await members.form(3, PATIENT)
     groups = members.groups
     await groups[2].execute(Counter.Increment(13))
     await stops(groups[0].when().committed().reaches(1000))

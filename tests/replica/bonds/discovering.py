@@ -21,7 +21,7 @@ async def add_node(
     """Add a member whose network dials only ``bootstrap``. It does not join the group yet."""
     addresses = [each if isinstance(each, str) else each.addresses[0] for each in bootstrap]
     network = {"identity": SecretKey.generate(), "bootstrap": addresses, **network}
-    member = await members.add(**DISCOVERING | Settings(network=network))
+    member = await members.add(DISCOVERING, network=network)
     if ticket:
         member.network.discovery().add_ticket(Ticket(KIND, ticket))
     return member
@@ -32,7 +32,7 @@ async def count_to_seven(
 ) -> Member:
     """Start a sole voter that knows no other node, and count to 7."""
     member = await add_node(members, ticket=ticket)
-    await member.start(**settings)
+    await member.start(settings)
     await member.group.execute(Counter.Increment(7))
     return member
 

@@ -26,7 +26,7 @@ from mosaik.transport import CloseReason
 from tests.replica.bonds.bonding import bonded, closed, start
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.replica.bonds.fake_members import publish_fake_members
-from tests.support.fakes import KEY, FakeNode, World, fast
+from tests.support.fakes import KEY, FakeNode, fast
 from tests.support.members import DISKLESS, AnyGroup, Member, Members, Settings
 from tests.support.probes import mesh_of
 from tests.tickets.steps import requiring
@@ -66,7 +66,7 @@ async def pair(
     members: Members, validator: DatedValidator, ends: float
 ) -> tuple[Member, Member, Bond]:
     """Bond two nodes whose tickets expire at ``ends``. Return both and the first one's bond."""
-    one, other = [await members.add(**MEMBER) for _ in range(2)]
+    one, other = [await members.add(MEMBER) for _ in range(2)]
     for each in members:
         each.node.revise(tickets=(ticket(each.node, ends),))
         each.join(steps=requiring(validator))
@@ -108,7 +108,7 @@ async def test_peer_without_valid_ticket_is_refused(
         }[presented]
     )
     caplog.set_level(logging.WARNING, "mosaik.groups")
-    group = (await members.start(**MEMBER | Settings(host=good, steps=requiring(validator)))).group
+    group = (await members.start(MEMBER, host=good, steps=requiring(validator))).group
     # The peer dials without checking any ticket itself, as a modified node could.
     link = await bad.dial(good.transport.address, good.peer, 1.0)
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
@@ -180,7 +180,7 @@ async def test_bond_survives_when_ticket_is_renewed(
 async def test_peer_is_admitted_when_its_ticket_becomes_valid(
     members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    nodes = [(await members.add(**MEMBER)).node for _ in range(2)]
+    nodes = [(await members.add(MEMBER)).node for _ in range(2)]
     for node in nodes:
         node.revise(tickets=(ticket(node, clock.now + 1000, begins=clock.now + 0.3),))
     groups = [member.join(steps=requiring(validator)) for member in members]
@@ -213,7 +213,7 @@ async def test_bond_ended_for_missing_ticket_is_counted_once(
 
 async def test_join_of_running_group_with_other_issuer_keys_conflicts(members: Members) -> None:
     """Otherwise the second validator would be ignored, and the old keys would keep admitting peers."""
-    member = await members.add(**MEMBER | Settings(consensus=ConsensusConfig()))
+    member = await members.add(MEMBER, consensus=ConsensusConfig())
     old, new = (Es256SigningKey.random().verifying_key() for _ in range(2))
 
     def join_with(*keys: VerifyingKey) -> AnyGroup:
@@ -235,7 +235,7 @@ async def test_admission_uses_newest_known_entry_instead_of_presented_one(
     bad.revise(tickets=(ticket(bad, clock.now + 1000),))
     old = bad.entry()
     bad.revise(tickets=())
-    group = (await members.start(**MEMBER | Settings(host=good, steps=requiring(validator)))).group
+    group = (await members.start(MEMBER, host=good, steps=requiring(validator))).group
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
     link = await bad.dial(good.transport.address, good.peer, 1.0)
     proof = _proof(bad, good, link, config)
@@ -245,9 +245,9 @@ async def test_admission_uses_newest_known_entry_instead_of_presented_one(
 
 
 async def test_admission_caches_verdict_until_it_expires(
-    world: World, validator: DatedValidator, clock: Clock
+    members: Members, validator: DatedValidator, clock: Clock
 ) -> None:
-    node = await world.node()
+    node = await members.world.node()
     node.revise(tickets=(ticket(node, clock.now + 10),))
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
     checker = Admission(config, lambda: None)
@@ -289,7 +289,7 @@ async def test_ticket_checks_of_unverified_peers_are_serial_and_rate_limited(
 ) -> None:
     node, validator = await members.world.node(), SlowValidator()
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
-    await members.start(**MEMBER | Settings(host=node, steps=requiring(validator)))
+    await members.start(MEMBER, host=node, steps=requiring(validator))
     counting = asyncio.create_task(validator.count_turns())
     publish_fake_members(
         members.world, 400, "memory:absent", group=config.group_id, tickets=(ticket(node, 9e9),)
@@ -311,7 +311,7 @@ async def test_ticket_checks_of_incoming_peers_are_serial_and_rate_limited(
     many = [await members.world.node() for _ in range(20)]
     for each in many:
         each.revise(tickets=(ticket(each, clock.now - 1),))
-    group = (await members.start(**MEMBER | Settings(host=node, steps=requiring(validator)))).group
+    group = (await members.start(MEMBER, host=node, steps=requiring(validator))).group
     config = GroupConfig(KEY, CONFIG, NoOp().signature(), (validator,))
     links = [await each.dial(node.transport.address, node.peer, 1.0) for each in many]
     counting = asyncio.create_task(validator.count_turns())
@@ -331,7 +331,7 @@ async def test_ticket_checks_of_incoming_peers_are_serial_and_rate_limited(
 async def test_members_are_rechecked_one_per_turn_after_key_rotation(
     members: Members, clock: Clock
 ) -> None:
-    nodes, validator = [(await members.add(**MEMBER)).node for _ in range(5)], SlowValidator()
+    nodes, validator = [(await members.add(MEMBER)).node for _ in range(5)], SlowValidator()
     for node in nodes:
         node.revise(tickets=(ticket(node, clock.now + 1000),))
     groups = [member.join(steps=requiring(validator)) for member in members]

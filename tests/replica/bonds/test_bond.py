@@ -49,7 +49,7 @@ async def bond_by_hand(members: Members, target: Member) -> tuple[FakeNode, Mult
 
 
 async def test_acceptor_replies_with_valid_proof_to_honest_initiator(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     outsider, link = await dial(members, member)
     link.send(start(outsider, link))
@@ -67,7 +67,7 @@ async def test_acceptor_replies_with_valid_proof_to_honest_initiator(members: Me
 
 
 async def test_initiator_without_key_is_refused(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     outsider, link = await dial(members, member)
     link.send(start(outsider, link, GroupKey.generate()))
@@ -82,7 +82,7 @@ async def test_planted_bug_without_proof_check_admits_initiator_without_key(
         """Check nothing."""
 
     monkeypatch.setattr(Handshake, "check", accept_all)
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     outsider, link = await dial(members, member)
     link.send(start(outsider, link, GroupKey.generate()))
@@ -91,7 +91,7 @@ async def test_planted_bug_without_proof_check_admits_initiator_without_key(
 
 
 async def test_proof_replayed_on_another_link_is_refused(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     outsider, first = await dial(members, member)
     overheard = start(outsider, first)
@@ -106,7 +106,7 @@ async def test_proof_replayed_on_another_link_is_refused(members: Members) -> No
 
 async def test_acceptor_proof_sent_by_initiator_is_refused(members: Members) -> None:
     """The proof covers the role, which prevents a reflection attack."""
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     outsider, link = await dial(members, member)
     reflected = KEY.proof(
         binding=link.binding,
@@ -122,7 +122,7 @@ async def test_acceptor_proof_sent_by_initiator_is_refused(members: Members) -> 
 
 async def test_invalid_handshake_closes_link_and_group_keeps_serving(members: Members) -> None:
     other = await members.world.node()
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     for garbage in (b"", b"\xff" * 100):
         _, link = await dial(members, member)
@@ -146,7 +146,7 @@ async def test_stalled_handshake_times_out(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.replica.bonds.acceptor.HANDSHAKE_TIMEOUT", 0.1)
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     _, link = await dial(members, member)
     assert await closed(link) == CloseReason.TIMEOUT
 
@@ -155,7 +155,7 @@ async def test_inspect_counts_refused_links_by_reason(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.replica.bonds.acceptor.HANDSHAKE_TIMEOUT", 0.2)
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     assert (await group.inspect()).refused == {}
     outsider, link = await dial(members, member)
@@ -176,7 +176,7 @@ async def test_inspect_counts_refused_links_by_reason(
 async def test_mesh_tries_next_address_after_unexpected_dial_error(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, other = [(await members.add(**BONDING)).node for _ in range(2)]
+    one, other = [(await members.add(BONDING)).node for _ in range(2)]
     other._entry = msgspec.structs.replace(
         other._entry, addresses=("a typo", *other.transport.addresses)
     )
@@ -200,7 +200,7 @@ async def test_mesh_tries_next_address_after_unexpected_dial_error(
 
 
 async def test_bond_ends_when_peer_forges_sender(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     _, streams = await bond_by_hand(members, member)
     link = streams.first
     liar = Replica(member.peer, bytes(16), 0)
@@ -210,7 +210,7 @@ async def test_bond_ends_when_peer_forges_sender(members: Members) -> None:
 
 
 async def test_bond_ends_on_undecodable_frame(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     for garbage in (b"", b"\x00", b"\x93\x63\x01\x02", b"\xff" * 50):
         _, streams = await bond_by_hand(members, member)
@@ -221,7 +221,7 @@ async def test_bond_ends_on_undecodable_frame(members: Members) -> None:
 
 
 async def test_entry_update_is_taken_only_for_the_peer_itself(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     outsider, streams = await bond_by_hand(members, member)
     bond = group.bonds().get(outsider.peer)
@@ -236,7 +236,7 @@ async def test_entry_update_is_taken_only_for_the_peer_itself(members: Members) 
 
 
 async def test_leader_accepts_forward_only_for_its_term_and_cluster(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     _, streams = await bond_by_hand(members, member)
     link = streams.first
@@ -261,7 +261,7 @@ async def test_leader_accepts_forward_only_for_its_term_and_cluster(members: Mem
 
 async def test_entry_in_bond_formed_message_enters_catalog(members: Members) -> None:
     """Members learn of each other through bonds as well as through discovery."""
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     _, streams = await bond_by_hand(members, member)
     third = await members.world.node()
     third.add_groups(GROUP.group_id)
@@ -274,7 +274,7 @@ async def test_entry_in_bond_formed_message_enters_catalog(members: Members) -> 
 
 
 async def test_bond_with_silent_peer_times_out_and_is_reestablished(members: Members) -> None:
-    one, other = [await members.join(**BONDING) for _ in range(2)]
+    one, other = [await members.join(BONDING) for _ in range(2)]
     await bonded(*members.groups)
     bond = one.group.bonds().get(other.peer)
     assert isinstance(bond, Bond)
@@ -287,7 +287,7 @@ async def test_bond_with_silent_peer_times_out_and_is_reestablished(members: Mem
 
 
 async def test_termination_reports_died_when_peer_crashes(members: Members) -> None:
-    one, other = [await members.join(**BONDING) for _ in range(2)]
+    one, other = [await members.join(BONDING) for _ in range(2)]
     await bonded(*members.groups)
     bond = one.group.bonds().get(other.peer)
     assert bond is not None
@@ -296,7 +296,7 @@ async def test_termination_reports_died_when_peer_crashes(members: Members) -> N
 
 
 async def test_termination_is_graceful_when_peer_closes_group(members: Members) -> None:
-    one, other = [await members.join(**BONDING) for _ in range(2)]
+    one, other = [await members.join(BONDING) for _ in range(2)]
     await bonded(*members.groups)
     bond = one.group.bonds().get(other.peer)
     assert bond is not None
@@ -312,7 +312,7 @@ async def test_termination_is_graceful_when_peer_closes_group(members: Members) 
 @pytest.mark.slow
 async def test_redial_backs_off_when_bonds_end_early(members: Members) -> None:
     """This happens, for example, with a peer of an incompatible version."""
-    one, _ = [await members.join(**BONDING) for _ in range(2)]
+    one, _ = [await members.join(BONDING) for _ in range(2)]
     await bonded(*members.groups)
     formed = 0
     until = asyncio.get_running_loop().time() + 1.5
@@ -333,7 +333,7 @@ async def test_redial_does_not_back_off_after_stable_bond(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mosaik.replica.bonds.mesh._STABLE_AGE", 0.0)
-    one, other = [await members.join(**BONDING) for _ in range(2)]
+    one, other = [await members.join(BONDING) for _ in range(2)]
     await bonded(*members.groups)
     started = asyncio.get_running_loop().time()
     for _ in range(10):
@@ -345,7 +345,7 @@ async def test_redial_does_not_back_off_after_stable_bond(
 
 
 async def test_bond_closed_by_application_is_reestablished(members: Members) -> None:
-    one, other = [await members.join(**BONDING) for _ in range(2)]
+    one, other = [await members.join(BONDING) for _ in range(2)]
     await bonded(*members.groups)
     bond = one.group.bonds().get(other.peer)
     assert bond is not None

@@ -46,7 +46,7 @@ class FakeAcceptor:
 async def outcome(
     members: Members, answer: Callable[[FakeNode, Link], bytes]
 ) -> tuple[int, AnyGroup]:
-    honest, impostor = await members.add(**BONDING), await members.world.node()
+    honest, impostor = await members.add(BONDING), await members.world.node()
     acceptor = FakeAcceptor(impostor, answer)
     group = honest.join()
     return await asyncio.wait_for(acceptor.code, 5), group
@@ -96,7 +96,7 @@ async def test_planted_bug_without_proof_check_admits_acceptor_without_key(
         """Check nothing."""
 
     monkeypatch.setattr(Handshake, "check", accept_all)
-    honest, impostor = await members.add(**BONDING), await members.world.node()
+    honest, impostor = await members.add(BONDING), await members.world.node()
     FakeAcceptor(
         impostor, lambda node, link: handshake_reply(node, link, GroupKey.generate(), node)
     )
@@ -107,19 +107,19 @@ async def test_planted_bug_without_proof_check_admits_acceptor_without_key(
 
 async def test_stalled_handshakes_of_one_peer_do_not_block_others(members: Members) -> None:
     """A peer's new links evict only its own oldest half-open links."""
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     outsider = await members.world.node()
     links = [await outsider.dial(member.addresses[0], member.peer, 1.0) for _ in range(300)]
     assert await closed(links[0]) == CloseReason.TOO_MANY
     assert not links[-1].closed
-    second = (await members.join(**BONDING)).group
+    second = (await members.join(BONDING)).group
     while second.bonds().is_empty:
         await second.bonds().changed()
 
 
 @pytest.mark.slow
 async def test_oldest_half_open_link_is_closed_at_total_limit(members: Members) -> None:
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     links = [link for _ in range(260) for link in [(await dial(members, member))[1]]]
     assert await closed(links[0]) == CloseReason.TOO_MANY
     assert not links[-1].closed

@@ -17,7 +17,7 @@ from tests.waiting import leave_time, turns, until
 @pytest.mark.slow
 async def test_simultaneous_dials_leave_one_bond(members: Members) -> None:
     for _ in range(10):
-        trio = [await members.join(**BONDING) for _ in range(3)]
+        trio = [await members.join(BONDING) for _ in range(3)]
         groups = [member.group for member in trio]
         await bonded(*groups)
         await turns()
@@ -36,7 +36,7 @@ async def test_incoming_link_is_accepted_while_own_dial_hangs(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The peer can dial out but cannot be dialled. This node's pending dial must not block it."""
-    low, high = sorted([await members.add(**BONDING) for _ in range(2)], key=lambda it: it.peer)
+    low, high = sorted([await members.add(BONDING) for _ in range(2)], key=lambda it: it.peer)
     dialled = asyncio.Event()
 
     async def swallowed(address: str, peer: PeerId, timeout: float) -> Link:
@@ -56,7 +56,7 @@ async def test_incoming_link_is_accepted_while_own_dial_hangs(
 async def test_late_dial_is_closed_when_bond_exists(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    low, high = sorted([await members.add(**BONDING) for _ in range(2)], key=lambda it: it.peer)
+    low, high = sorted([await members.add(BONDING) for _ in range(2)], key=lambda it: it.peer)
     go, ours = asyncio.Event(), list[Link]()
     dial = low.node.dial
 
@@ -79,7 +79,7 @@ async def test_new_link_replaces_bond_older_than_handshake_timeout(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A peer that dials again has lost its end of the bond."""
-    member = await members.start(**BONDING)
+    member = await members.start(BONDING)
     group = member.group
     outsider, first = await dial(members, member)
     first.send(start(outsider, first))

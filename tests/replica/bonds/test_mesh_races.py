@@ -16,7 +16,7 @@ from mosaik.transport import CloseReason, Link
 from mosaik.transport.multiplex import HEADER, WHOLE
 from tests.replica.bonds.bonding import BONDING, GROUP, handshake_reply, start
 from tests.support.fakes import KEY, FakeNode
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.support.probes import mesh_of
 from tests.waiting import until
 
@@ -50,7 +50,7 @@ def agree(node: FakeNode, link: Link) -> None:
 
 @pytest.mark.slow
 async def test_peer_is_redialled_when_bond_ends_in_turn_of_its_handshake(members: Members) -> None:
-    member, other = await members.add(**BONDING), await members.world.node()
+    member, other = await members.add(BONDING), await members.world.node()
 
     def leave(link: Link) -> None:
         agree(other, link)
@@ -91,7 +91,7 @@ async def test_message_on_replaced_bond_is_dropped(
             link.close(CloseReason.TIMEOUT, "planted by the test")
             links[0].send(start(other, links.pop()))
 
-    await members.start(**BONDING | Settings(host=node))
+    await members.start(BONDING, host=node)
     links.append(await other.dial(node.transport.address, node.peer, 1.0))
     serve_handshakes(other, cross)
     await until(lambda: len(formed) > 1)
@@ -101,7 +101,7 @@ async def test_message_on_replaced_bond_is_dropped(
 
 async def test_stopped_mesh_forms_no_bond(members: Members) -> None:
     """The handshake completes one turn before the search is cancelled."""
-    member, other = await members.add(**BONDING), await members.world.node()
+    member, other = await members.add(BONDING), await members.world.node()
     other._handlers[PROTOCOL] = lambda _: None
     group = await member.start()
     mesh = mesh_of(group)

@@ -54,7 +54,7 @@ async def until_busy(dials: DialRecorder) -> None:
 
 @pytest.mark.slow
 async def test_concurrent_dials_to_unverified_peers_are_limited(members: Members) -> None:
-    member = await members.add(**BONDING)
+    member = await members.add(BONDING)
     dials = DialRecorder(member.node)
     publish_fake_members(members.world, 200, SILENCE)
     group = member.join()
@@ -69,7 +69,7 @@ async def test_concurrent_dials_to_unverified_peers_are_limited(members: Members
 @pytest.mark.slow
 async def test_known_peer_is_redialled_despite_many_unverified_peers(members: Members) -> None:
     """A peer that has had a bond does not wait for the search."""
-    nodes = [(await members.add(**BONDING)).node for _ in range(2)]
+    nodes = [(await members.add(BONDING)).node for _ in range(2)]
     dials = [DialRecorder(node) for node in nodes]
     groups = [member.join() for member in members]
     await bonded(*groups)
@@ -86,7 +86,7 @@ async def test_new_node_reaches_all_members_through_one_neighbour(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Discovery is connected to one member, which reports its bonds with the others."""
-    nodes = [(await members.add(**BONDING)).node for _ in range(3)]
+    nodes = [(await members.add(BONDING)).node for _ in range(3)]
     dials = [DialRecorder(node) for node in nodes]
     groups = [member.join() for member in members[:2]]
     await bonded(*groups)
@@ -99,7 +99,7 @@ async def test_new_node_reaches_all_members_through_one_neighbour(
 
 @pytest.mark.slow
 async def test_search_pauses_after_immediate_dial_failures(members: Members) -> None:
-    member = await members.add(**BONDING)
+    member = await members.add(BONDING)
     dials = DialRecorder(member.node)
     # With more entries, the scan alone would slow the dials down.
     publish_fake_members(members.world, 100, "memory:absent")
@@ -113,7 +113,7 @@ async def test_search_pauses_after_immediate_dial_failures(members: Members) -> 
 
 async def test_search_keeps_nothing_about_an_entry_that_was_replaced(members: Members) -> None:
     """The catalog limits the bytes of the current entries, so a peer could leave larger ones behind."""
-    group = (await members.start(**BONDING)).group
+    group = (await members.start(BONDING)).group
     mesh, secret, now = mesh_of(group), SecretKey.generate(), int(time.time() * 1000)
     groups = frozenset({GROUP.group_id})
     entry = PeerEntry(

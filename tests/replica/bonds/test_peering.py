@@ -16,7 +16,7 @@ from mosaik.transport import CloseReason
 from tests.replica.bonds.bonding import BONDING, GROUP, closed, start
 from tests.replica.bonds.many_groups import join_many
 from tests.support.fakes import FakeNode, fast
-from tests.support.members import AnyGroup, Members, Settings
+from tests.support.members import AnyGroup, Members
 from tests.support.probes import bonds_of, mesh_of
 from tests.waiting import until
 
@@ -41,7 +41,7 @@ async def test_groups_share_connection_which_ends_with_last_bond(members: Member
 
 async def test_stream_of_peer_that_knows_only_another_key_is_refused(members: Members) -> None:
     (one, other), groups = await bonded_pairs(members, 1)
-    secret = (await members.start(**BONDING | Settings(host=other))).group
+    secret = (await members.start(BONDING, host=other)).group
     connection = mesh_of(groups[0]).peering.connection_to(other.peer)
     assert connection is not None
     stream = connection.streams.open()
@@ -115,9 +115,9 @@ async def test_join_beyond_limit_raises_until_a_group_is_closed(
     node = await members.world.node()
     groups = await join_many(members, [node], 2, CONFIG)
     with pytest.raises(GroupError, match="at most 2 groups; close a group"):
-        await members.join(**BONDING | Settings(host=node))
+        await members.join(BONDING, host=node)
     await groups[0].close()
-    await (await members.join(**BONDING | Settings(host=node))).stop()
+    await (await members.join(BONDING, host=node)).stop()
 
 
 async def test_join_raises_if_entry_has_no_room(
@@ -127,4 +127,4 @@ async def test_join_raises_if_entry_has_no_room(
     monkeypatch.setattr(peering, "MAX_ENTRY_SIZE", len(node.entry().raw) + 50)
     await join_many(members, [node], 1, CONFIG)
     with pytest.raises(GroupError, match="room for only 1 groups; remove tickets"):
-        await members.join(**BONDING | Settings(host=node))
+        await members.join(BONDING, host=node)

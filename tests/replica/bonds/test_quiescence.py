@@ -65,7 +65,7 @@ def has_leader(voters: list[Member]) -> bool:
 
 FAILURES: dict[str, Callable[[World, Member], object]] = {
     "crash": lambda world, leader: leader.node.crash(),
-    "partition": lambda world, leader: world.hub.isolate(leader.peer),
+    "partition": lambda world, leader: members.world.hub.isolate(leader.peer),
     "store": lambda world, leader: fail_store(leader),
     "end": lambda world, leader: replica_of(leader.group).request_stop(),
 }
@@ -97,7 +97,7 @@ async def test_quiescent_group_takes_no_steps_until_a_request(
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", FAILURES)
 async def test_failure_of_quiescent_leader_causes_election(
-    world: World, voters: list[Member], failure: str
+    members: Members, voters: list[Member], failure: str
 ) -> None:
     leader, *followers = voters
     FAILURES[failure](world, leader)
@@ -122,7 +122,7 @@ async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
     [("partition", SharedConnection, "_notify_watchers"), ("store", Quiescence, "on_detached")],
 )
 async def test_planted_bug_without_wake_up_leaves_group_without_leader(
-    world: World,
+    members: Members,
     voters: list[Member],
     monkeypatch: pytest.MonkeyPatch,
     failure: str,
@@ -163,11 +163,11 @@ async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
 
 @pytest.mark.slow
 async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
-    world: World, voters: list[Member], monkeypatch: pytest.MonkeyPatch
+    members: Members, voters: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stop_failovers(voters, monkeypatch)
     leader, *followers = voters
-    world.hub.isolate(leader.peer)
+    members.world.hub.isolate(leader.peer)
     await leave_time(3 * CONFIG.election_timeout)
     await followers[0].group.execute(Counter.Increment(1))
 

@@ -61,8 +61,8 @@ async def add(group: AnyGroup) -> int:
 
 
 async def add_once(members: Members, directory: Path, *arguments: Any, **consensus: Any) -> int:
-    node = await members.add(**NODE | Settings(directory=directory))
-    count = await add(node.join(**group_of(*arguments, **consensus)))
+    node = await members.add(NODE, directory=directory)
+    count = await add(node.join(group_of(*arguments, **consensus)))
     await node.stop()
     return count
 
@@ -110,9 +110,9 @@ async def test_changed_key_or_machine_is_refused_at_every_start_until_the_printe
     await add_once(members, directory)
     command: list[str] = []
     for count in (2, 3):
-        node = await members.add(**NODE | Settings(directory=directory))
-        error = await refusal(node.join(**group_of(*changed)))
-        async with node.join(**group_of()) as old:
+        node = await members.add(NODE, directory=directory)
+        error = await refusal(node.join(group_of(*changed)))
+        async with node.join(group_of()) as old:
             assert await add(old) == count
         await node.stop()
         assert (error.part, old.id.short in str(error)) == (part, True)
@@ -128,9 +128,9 @@ async def test_printed_rebind_moves_only_the_named_log_to_the_refused_machine(
 ) -> None:
     await add_once(members, tmp_path)
     await add_once(members, tmp_path, KEY, Second, allow_unserved_logs=True)
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    async with node.join(**group_of(KEY, Second)):
-        command = printed(await refusal(node.join(**group_of(KEY, Third))), "rebind")
+    node = await members.add(NODE, directory=tmp_path)
+    async with node.join(group_of(KEY, Second)):
+        command = printed(await refusal(node.join(group_of(KEY, Third))), "rebind")
     await node.stop()
     assert main([*command, *rebind_options(tmp_path, Second)]) == 1, "it would replace a used log"
     options = rebind_options(tmp_path, Third)
@@ -144,8 +144,8 @@ async def test_rebind_without_a_group_ignores_the_log_of_a_refused_join(
     members: Members, tmp_path: Path
 ) -> None:
     await add_once(members, tmp_path)
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    await refusal(node.join(**group_of(KEY, Second)))
+    node = await members.add(NODE, directory=tmp_path)
+    await refusal(node.join(group_of(KEY, Second)))
     await node.stop()
     assert main(["log", "rebind", *rebind_options(tmp_path, Second)]) == 0
     assert await add_once(members, tmp_path, KEY, Second) == 2
@@ -156,8 +156,8 @@ async def test_log_whose_commands_are_all_pruned_still_prevents_the_bootstrap(
     members: Members, tmp_path: Path
 ) -> None:
     await add_once(members, tmp_path)
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    async with node.join(**group_of()) as group:
+    node = await members.add(NODE, directory=tmp_path)
+    async with node.join(group_of()) as group:
         await group.when().online()
         await group.snapshot()
     await node.stop()
@@ -166,8 +166,8 @@ async def test_log_whose_commands_are_all_pruned_still_prevents_the_bootstrap(
         assert log.snapshot is not None
         log.prune_prefix(log.snapshot.last_included.index)
         assert log.last_pruned.index > log.hard_state.first_command
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    await refusal(node.join(**group_of(NEW_KEY)))
+    node = await members.add(NODE, directory=tmp_path)
+    await refusal(node.join(group_of(NEW_KEY)))
 
 
 @pytest.mark.slow
@@ -175,13 +175,13 @@ async def test_every_node_of_a_cluster_fails_after_a_change_of_the_key(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bootstrap_guard, "JOIN_TIMEOUT", 0.5)
-    cluster = [await members.add(**NODE) for _ in range(3)]
-    groups = [node.join(**group_of(bootstrap_expect=3)) for node in cluster]
+    cluster = [await members.add(NODE) for _ in range(3)]
+    groups = [node.join(group_of(bootstrap_expect=3)) for node in cluster]
     for group in groups:
         await add(group)
     await asyncio.gather(*(group.close() for group in groups))
     await asyncio.gather(
-        *(refusal(node.join(**group_of(NEW_KEY, bootstrap_expect=3))) for node in cluster)
+        *(refusal(node.join(group_of(NEW_KEY, bootstrap_expect=3))) for node in cluster)
     )
 
 
@@ -202,10 +202,10 @@ async def test_groups_that_share_a_key_or_a_machine_start_one_after_another_in_a
     monkeypatch.setattr(EngineStore, "logs_with_commands", counted)
     identities = [(key, machine) for key in (KEY, NEW_KEY) for machine in (Counter, Second)]
     for count in (1, 2):
-        node = await members.add(**NODE | Settings(directory=tmp_path))
+        node = await members.add(NODE, directory=tmp_path)
         groups: list[AnyGroup] = []
         for key, machine in identities:
-            groups.append(node.join(**group_of(key, machine)))
+            groups.append(node.join(group_of(key, machine)))
             assert await add(groups[-1]) == count
         assert [codes(group) for group in groups] == [[]] * 4
         await node.stop()
@@ -219,11 +219,11 @@ async def test_new_group_bootstraps_once_the_old_one_is_joined_during_the_wait(
 ) -> None:
     monkeypatch.setattr(bootstrap_guard, "JOIN_TIMEOUT", 60)
     await add_once(members, tmp_path)
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    async with node.join(**group_of(NEW_KEY)) as new:
+    node = await members.add(NODE, directory=tmp_path)
+    async with node.join(group_of(NEW_KEY)) as new:
         await until(lambda: replica_of(new).guard._blocked_at is not None)
         assert codes(new) == ["not_bootstrapped"]
-        async with node.join(**group_of()):
+        async with node.join(group_of()):
             assert await add(new) == 1
 
 
@@ -231,18 +231,18 @@ async def test_new_group_bootstraps_once_the_old_one_is_joined_during_the_wait(
 async def test_closed_group_prevents_a_bootstrap_only_with_commands_and_until_it_is_left(
     members: Members, tmp_path: Path
 ) -> None:
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    async with node.join(**group_of(NEW_KEY, Third)) as keeps_store_open:
+    node = await members.add(NODE, directory=tmp_path)
+    async with node.join(group_of(NEW_KEY, Third)) as keeps_store_open:
         await keeps_store_open.when().online()
-        async with node.join(**group_of(KEY, Second)) as empty:
+        async with node.join(group_of(KEY, Second)) as empty:
             await empty.when().online()
-        async with node.join(**group_of()) as old:
+        async with node.join(group_of()) as old:
             await add(old)
-        await refusal(node.join(**group_of(NEW_KEY)))
-        async with node.join(**group_of()) as old:
+        await refusal(node.join(group_of(NEW_KEY)))
+        async with node.join(group_of()) as old:
             await old.when().online()
             await old.leave(end_cluster=True)
-        async with node.join(**group_of(NEW_KEY)) as new:
+        async with node.join(group_of(NEW_KEY)) as new:
             assert await add(new) == 1
 
 
@@ -252,15 +252,15 @@ async def test_node_that_would_not_bootstrap_waits_for_its_cluster_and_joins_it(
     members: Members, settings: dict[str, Any], tmp_path: Path
 ) -> None:
     await add_once(members, tmp_path / "late")
-    member = await members.add(**NODE | Settings(directory=tmp_path / "member"))
-    async with member.join(**group_of(NEW_KEY)) as group:
+    member = await members.add(NODE, directory=tmp_path / "member")
+    async with member.join(group_of(NEW_KEY)) as group:
         await add(group)
-    node = await members.add(**NODE | Settings(directory=tmp_path / "late"))
-    async with node.join(**group_of(NEW_KEY, **settings)) as late:
+    node = await members.add(NODE, directory=tmp_path / "late")
+    async with node.join(group_of(NEW_KEY, **settings)) as late:
         await until(lambda: "unserved_logs" in codes(late))
         await leave_time(4 * WAIT)
         assert not has_log(late)
-        async with member.join(**group_of(NEW_KEY)) as group:
+        async with member.join(group_of(NEW_KEY)) as group:
             assert await add(late) == 2
             messages = [each.message for each in (await group.inspect()).problems]
             assert any("reports a problem: unserved logs" in each for each in messages)
@@ -274,12 +274,12 @@ async def test_unrelated_log_is_a_problem_in_the_status_until_its_group_is_joine
     members: Members, tmp_path: Path
 ) -> None:
     await add_once(members, tmp_path)
-    node = await members.add(**NODE | Settings(directory=tmp_path))
-    async with node.join(**group_of(NEW_KEY, Second)) as group:
+    node = await members.add(NODE, directory=tmp_path)
+    async with node.join(group_of(NEW_KEY, Second)) as group:
         await add(group)
         await until(lambda: codes(group) == ["unserved_logs"])
         report = await group.inspect()
-        async with node.join(**group_of()) as old:
+        async with node.join(group_of()) as old:
             await old.when().online()
             assert codes(group) == []
     await node.stop()

@@ -31,7 +31,7 @@ async def test_bond_uses_highest_common_version(
     members: Members, one: tuple[int, int], other: tuple[int, int], expected: int
 ) -> None:
     groups = [
-        join_speaking(await members.add(**BONDING), VersionRange(*each)) for each in (one, other)
+        join_speaking(await members.add(BONDING), VersionRange(*each)) for each in (one, other)
     ]
     await until(lambda: all(group.bonds() for group in groups))
     assert [bond.protocol_version for group in groups for bond in group.bonds()] == [expected] * 2
@@ -50,7 +50,7 @@ async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
-    other, own = await members.add(**BONDING), await members.add(**BONDING)
+    other, own = await members.add(BONDING), await members.add(BONDING)
     groups = [join_speaking(other, versions), own.join()]
     await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
     assert f"{other.peer.short} speaks {versions}" in caplog.text

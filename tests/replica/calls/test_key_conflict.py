@@ -7,7 +7,7 @@ import pytest
 from pydantic import BaseModel, Field
 
 from mosaik import IdempotencyConflict, Machine, command
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 @dataclass
@@ -28,7 +28,7 @@ class Shop(Machine, name="shop"):
 
 
 async def test_conflict_names_the_usual_cause_and_the_generated_fields(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop()) as client:
         await client.execute(Shop.place(Order(lines=[Line()])), idempotency_key="k")
         for caller in member.group, client:

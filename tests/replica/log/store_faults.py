@@ -8,19 +8,7 @@ from typing import Any
 
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
-from tests.groups.counters import CounterGroup, join, settle
-from tests.support.fakes import FakeNode, FakeStore, World, fast
-
-
-async def formed(
-    world: World, **changes: Any
-) -> tuple[list[FakeNode], list[FakeStore], list[CounterGroup]]:
-    nodes = [await world.node() for _ in range(3)]
-    stores = [FakeStore() for _ in nodes]
-    config = fast(bootstrap_expect=3, **changes)
-    groups = [join(node, store, config) for node, store in zip(nodes, stores, strict=True)]
-    await settle(groups)
-    return nodes, stores, groups
+from tests.support.fakes import FakeStore
 
 
 class Fault:

@@ -241,7 +241,7 @@ async def test_group_ends_when_entry_is_corrupt_at_every_opening(
     monkeypatch.setattr(lifecycle, "open_log", open_log)
     if is_repaired:
         monkeypatch.setattr(repair, "_fetch_and_repair", fetch_and_repair)
-    group = (await members.join(**DISKLESS)).group
+    group = (await members.join(DISKLESS)).group
     with pytest.raises(GroupTerminated):
         await group.when().online()
     intact_openings = 1 + is_repaired  # After a repair, the log is opened once more as if intact.

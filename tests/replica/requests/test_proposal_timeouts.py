@@ -147,7 +147,7 @@ async def test_accepted_commands_wait_while_applying_progresses() -> None:
 
 async def test_driver_reads_sockets_before_timeouts_after_loop_stall(members: Members) -> None:
     loop, happened = asyncio.get_running_loop(), list[str]()
-    group = (await members.start(**DISKLESS)).group
+    group = (await members.start(DISKLESS)).group
     port, (ours, theirs) = port_of(group), socket.socketpair()
     real_step = port.turns.on_turn
 

@@ -69,7 +69,7 @@ async def test_independent_commands_are_not_split_to_fill_a_batch() -> None:
 
 @pytest.mark.parametrize("count", [1, 2 * MAX_BATCH_COMMANDS + 1])
 async def test_submit_each_reports_every_result_once(members: Members, count: int) -> None:
-    group = (await members.start(**DISKLESS)).group
+    group = (await members.start(DISKLESS)).group
     requests = group._requests
     reported: list[Outcomes] = []
     requests.submit_each(requests.codec.encode([Counter.Increment(1)] * count), reported.append)

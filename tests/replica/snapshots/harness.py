@@ -10,13 +10,11 @@ from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
-from mosaik import SnapshotPolicy
 from mosaik.admin.force_new import plan
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.machines import ApplyContext, Counter
-from mosaik.network import Network
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.support.fakes import KEY, fast
+from tests.support.fakes import fast
 from tests.support.members import AnyGroup, AnyMachine, Members, Settings
 
 ONE: Final = Counter.Increment(1)
@@ -101,18 +99,6 @@ def fail(error: Exception) -> Callable[[], None]:
     return hook
 
 
-def join(network: Network, machine: AnyMachine, storage: Any = "sqlite", **policy: Any) -> AnyGroup:
-    return (
-        network.groups()
-        .with_key(KEY)
-        .with_snapshots(SnapshotPolicy(**policy))
-        .with_state_machine(machine)
-        .with_log_storage(storage)
-        .with_consensus_config(QUICK)
-        .join()
-    )
-
-
 @asynccontextmanager
 async def running(
     directory: Path,
@@ -124,7 +110,7 @@ async def running(
 ) -> AsyncGenerator[AnyGroup, None]:
     """Run a group of one node in a data directory."""
     async with Members(directory) as members:
-        member = await members.add(**ALONE | Settings(directory=directory))
+        member = await members.add(ALONE, directory=directory)
         async with member.join(
             machine=machine or Probe(), storage=storage, snapshots=policy
         ) as group:

@@ -227,7 +227,7 @@ async def test_checkpoint_is_deleted_once_the_state_outweighs_the_keys(
 async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
     members: Members, caller: Caller
 ) -> None:
-    member = await members.start(**of_kind("StateMachine"))
+    member = await members.start(of_kind("StateMachine"))
     await caller.write(member, 20)
     snapshot, running, overlaps = Counter.snapshot, list[Counter](), list[bool]()
 
@@ -247,7 +247,7 @@ async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
 async def test_durable_machine_resumes_with_the_keys_of_a_checkpoint(
     members: Members, caller: Caller
 ) -> None:
-    member = await members.start(**of_kind("durable"))
+    member = await members.start(of_kind("durable"))
     await caller.write(member, 20)
     await checkpoint(member)
     await member.group.execute(Counter.Increment())
@@ -261,7 +261,7 @@ async def test_durable_machine_resumes_with_the_keys_of_a_checkpoint(
 async def test_durable_machine_replays_a_key_that_follows_its_checkpoint(
     members: Members, caller: Caller
 ) -> None:
-    member = await members.start(**of_kind("durable"))
+    member = await members.start(of_kind("durable"))
     await caller.write(member, 20)
     await checkpoint(member)
     await caller.write(member, 1)
@@ -275,7 +275,7 @@ async def test_changed_place_of_rows_replaces_the_checkpoint(
 ) -> None:
     member = await members.add()
     for kind in ("Machine", "Machine with rows", "Machine"):
-        await member.restart(**of_kind(kind))
+        await member.restart(of_kind(kind))
         await caller.write(member, 20)
         await caller.repeat(member)
         await checkpoint(member)

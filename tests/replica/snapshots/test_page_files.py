@@ -124,12 +124,12 @@ async def test_checkpoint_of_another_history_is_deleted(member: Member, model: S
     await member.stop()
     other = member.directory.rename(member.directory.with_name("other"))
     copy.rename(member.directory)
-    await member.start(**rows_in("memory"))
+    await member.start(rows_in("memory"))
     assert not [*pages_of(member).iterdir()]
     await member.group.execute(Shop.visit_all())
     await member.stop()
     shutil.copytree(other / "pages", pages_of(member), dirs_exist_ok=True)
-    await member.start(**rows_in("file"))
+    await member.start(rows_in("file"))
     await compare(member, model)
     assert not [*pages_of(member).rglob("*.snap")]
 

@@ -34,7 +34,7 @@ from tests.replica.snapshots.harness import (
     pruned_index,
     running,
 )
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.support.probes import snapshots_of, view_of
 from tests.waiting import until
 
@@ -238,7 +238,7 @@ async def test_log_deletes_its_own_snapshots_but_never_those_of_another_cluster(
 ) -> None:
     """The empty log may be a mistake in the configuration. The other log still needs its snapshots."""
     others = await fill(tmp_path, 2)
-    member = await members.add(**ALONE | Settings(directory=tmp_path))
+    member = await members.add(ALONE, directory=tmp_path)
     node: Any = member.network.groups()._node
     node.data_dir = None  # The data directory would refuse another store.
     shared = FileSnapshotStore(tmp_path / "snapshots")

@@ -13,7 +13,7 @@ from mosaik.coordination import watch
 from mosaik.errors import CommandFailed
 from tests.replica.snapshots.harness import ALONE
 from tests.state_machine.values.everyday import Stock
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 
 
 class Shares(Machine, name="shares"):
@@ -32,7 +32,7 @@ class Shares(Machine, name="shares"):
 async def test_value_that_cannot_be_saved_fails_its_command_and_no_snapshot(
     members: Members,
 ) -> None:
-    member = await members.join(**ALONE | Settings(machine=Shares))
+    member = await members.join(ALONE, machine=Shares)
     group = member.group
     await group.execute(Shares.give("secret name", False))
     with pytest.raises(CommandFailed, match=r"Shares\.parts\[value\].*Fraction"):
@@ -60,7 +60,7 @@ class Feed(Machine, name="feed"):
 
 
 async def test_client_receives_what_the_state_holds_as_results_and_events(members: Members) -> None:
-    member = await members.join(**ALONE | Settings(machine=Feed))
+    member = await members.join(ALONE, machine=Feed)
     async with member.client(Feed()) as client:
         recent = (await client.execute(Feed.add("a", 64))).result
         assert (recent.maxlen, recent[0].used) == (2, 3)

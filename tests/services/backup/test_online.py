@@ -29,7 +29,7 @@ def last_of(path: Path) -> int:
 
 
 async def test_backup_on_lagging_node_catches_up_first(members: Members, tmp_path: Path) -> None:
-    leader, lagging, _ = await members.form(3, **DISKLESS)
+    leader, lagging, _ = await members.form(3, DISKLESS)
     members.world.hub.isolate(lagging.peer)
     await asyncio.gather(*(leader.group.execute(Counter.Increment(1)) for _ in range(100)))
     last = await leader.group.execute(Counter.Increment(1))
@@ -43,7 +43,7 @@ async def test_backup_includes_applied_entries_when_core_commit_index_lags(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the store is reopened, the machine keeps its state while the new core relearns commits."""
-    await members.form(3, **DISKLESS)
+    await members.form(3, DISKLESS)
     group = members[0].group
     last = await group.execute(Counter.Increment(1))
     learn = online_backup._wait_for_catch_up
@@ -64,7 +64,7 @@ async def test_backup_fails_without_reachable_leader(
     members: Members, tmp_path: Path, restarted: bool
 ) -> None:
     """The node's commit index may be stale, and after a restart it has none."""
-    await members.form(3, **DISKLESS)
+    await members.form(3, DISKLESS)
     group = members[0].group
     await group.execute(Counter.Increment(1))
     members.world.hub.isolate(members[0].peer)
@@ -83,7 +83,7 @@ async def test_backup_fails_on_leader_without_commit_in_its_term(
     members: Members, tmp_path: Path
 ) -> None:
     """A sole voter leads at once after a restart, but a full disk blocks its term's first entry."""
-    member = await members.start(**DISKLESS)
+    member = await members.start(DISKLESS)
     group = member.group
     await group.execute(Counter.Increment(1))
     full = Fault(member.storage, StorageFull, times=10_000)

@@ -86,7 +86,7 @@ class IndexedAccounts(Accounts):
 
 async def stop_index_build_at_mark(members: Members) -> AnyGroup:
     """Start a member whose index build is stopped with the mark as its cursor, and delete that row."""
-    member = await members.start(**on("sqlite", machine=Accounts))
+    member = await members.start(on("sqlite", machine=Accounts))
     await member.group.execute(Accounts.fill())
     group = await member.restart(machine=IndexedAccounts)
     await until(lambda: any(each.fault for each in list_sweeps(replica_of(group))), 60)

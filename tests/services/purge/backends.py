@@ -52,8 +52,8 @@ async def store_and_delete(members: Members) -> None:
 
 async def start_with_learner(members: Members, **consensus: Any) -> tuple[Member, Member]:
     """Return a voter and a learner that have stored and deleted the mark."""
-    voter = await members.start(**on("lmdb", consensus=ONE_VOTER | consensus))
-    learner = await members.start(**on("sqlite", consensus=ONE_VOTER | consensus))
+    voter = await members.start(on("lmdb", consensus=ONE_VOTER | consensus))
+    learner = await members.start(on("sqlite", consensus=ONE_VOTER | consensus))
     await store_and_delete(members)
     return voter, learner
 

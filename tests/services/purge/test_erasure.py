@@ -137,7 +137,7 @@ async def member_was_removed_automatically(scene: Scene) -> None:
 
 
 async def snapshot_store_was_moved(scene: Scene) -> None:
-    member = await scene.members.start(**on("sqlite"))
+    member = await scene.members.start(on("sqlite"))
     await store_and_delete(scene.members)
     await member.stop()
     moved = shutil.copytree(member.directory / "snapshots", scene.directory / "moved")
@@ -152,7 +152,7 @@ async def index_build_is_stopped(scene: Scene) -> None:
 async def backup_has_an_earlier_cluster(scene: Scene) -> None:
     bucket = scene.directory / "bucket"
     scene.operator.purges_backups = True
-    member = await scene.members.start(**on("sqlite", network=backed_up_to(bucket)))
+    member = await scene.members.start(on("sqlite", network=backed_up_to(bucket)))
     await store_and_delete(scene.members)
     await member.stop()
     data_dir = member.directory
@@ -206,7 +206,7 @@ async def test_exit_status_is_0_only_after_the_remedies(
 async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(
     members: Members, tmp_path: Path
 ) -> None:
-    group = (await members.start(**on("lmdb", network=backed_up_to(tmp_path / "bucket")))).group
+    group = (await members.start(on("lmdb", network=backed_up_to(tmp_path / "bucket")))).group
     await store_and_delete(members)
     retained = await group.purge()
     assert retained.backup is not None

@@ -91,7 +91,7 @@ async def test_unlisted_member_fails_the_purge_until_it_is_written_off(
 ) -> None:
     monkeypatch.setattr(purge_state, "MAX_FORMER", 1)
     voter, learner = await start_with_learner(members)
-    last = await members.start(**on("rocksdb", consensus=ONE_VOTER))
+    last = await members.start(on("rocksdb", consensus=ONE_VOTER))
     for each in (learner, last):
         await each.stop()
         await voter.group.remove(each.peer)
@@ -125,7 +125,7 @@ async def test_machine_that_resumes_without_a_replay_knows_the_former_members(
     members: Members,
 ) -> None:
     settings = Settings(machine=Durable, consensus=ONE_VOTER)
-    voter, learner = [await members.start(**on(each, **settings)) for each in ("lmdb", "sqlite")]
+    voter, learner = [await members.start(on(each, **settings)) for each in ("lmdb", "sqlite")]
     await learner.stop()
     await voter.group.remove(learner.peer)
     await voter.group.execute(INCREMENT)
@@ -168,8 +168,6 @@ async def test_member_that_leaves_with_a_leftover_stays_listed(members: Members)
 
 async def test_member_in_memory_keeps_no_snapshot_on_disk(members: Members, tmp_path: Path) -> None:
     """No purge would wait for it after its removal."""
-    await members.start(
-        **on("memory", snapshots={"keep": 2, "url": (tmp_path / "volume").as_uri()})
-    )
+    await members.start(on("memory", snapshots={"keep": 2, "url": (tmp_path / "volume").as_uri()}))
     await store_and_delete(members)
     assert not holders(tmp_path)

@@ -46,7 +46,7 @@ async def start_other_group(members: Members, member: Member, storage: str) -> A
 async def test_ordinary_node_has_no_leftovers_after_a_restart(
     members: Members, tmp_path: Path, backend: str
 ) -> None:
-    member = await members.start(**on(backend))
+    member = await members.start(on(backend))
     await store_and_delete(members)
     group = await member.restart()
     assert not (await group.purge()).obstacles
@@ -54,7 +54,7 @@ async def test_ordinary_node_has_no_leftovers_after_a_restart(
 
 
 async def test_each_unknown_file_is_named_and_kept(members: Members, tmp_path: Path) -> None:
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     data_dir, own = member.directory, f"{member.group.id.hex()[:16]}-{member.peer.hex()[:16]}"
     names = (
         "sqlite.db.bak",
@@ -80,7 +80,7 @@ async def test_each_unknown_file_is_named_and_kept(members: Members, tmp_path: P
 
 @pytest.mark.slow
 async def test_saved_copy_inside_the_store_is_named_once(members: Members) -> None:
-    member = await members.start(**on("rocksdb"))
+    member = await members.start(on("rocksdb"))
     copy = write(member.directory / "rocksdb" / "set-aside-1.later" / "1.log").parent
     (obstacle,) = (await member.group.purge()).obstacles
     assert f"{copy.name} may hold commands that the group lacks" in obstacle
@@ -88,7 +88,7 @@ async def test_saved_copy_inside_the_store_is_named_once(members: Members) -> No
 
 @pytest.mark.slow
 async def test_store_that_cannot_rewrite_its_files_fails_the_purge(members: Members) -> None:
-    group = (await members.start(**on("lmdb"))).group
+    group = (await members.start(on("lmdb"))).group
     opened: Any = replica_of(group).opened
     opened.store.rewriter = None
     (obstacle,) = (await group.purge()).obstacles
@@ -96,7 +96,7 @@ async def test_store_that_cannot_rewrite_its_files_fails_the_purge(members: Memb
 
 
 async def test_many_leftovers_become_a_count(members: Members) -> None:
-    member = await members.start(**on("lmdb", machine=Counter))
+    member = await members.start(on("lmdb", machine=Counter))
     for number in range(20):
         write(member.directory / f"export-{number}")
     obstacles = (await member.group.purge()).obstacles
@@ -110,7 +110,7 @@ async def test_files_of_another_running_group_are_no_leftovers(
     members: Members, storage: str
 ) -> None:
     pytest.importorskip("lmdb")
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     other = await start_other_group(members, member, storage)
     assert not (await member.group.purge()).obstacles
     assert (await other.execute(People.add())).result == 2
@@ -121,7 +121,7 @@ async def test_store_of_a_group_that_does_not_run_is_named_without_advice_to_del
     members: Members,
 ) -> None:
     pytest.importorskip("lmdb")
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     other = await start_other_group(members, member, "lmdb")
     await other.close()
     obstacles = (await member.group.purge()).obstacles
@@ -135,7 +135,7 @@ async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
 ) -> None:
     """Groups that purge at the same hour reopen their stores during each other's turns."""
     pytest.importorskip("lmdb")
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     other = replica_of(await start_other_group(members, member, "lmdb"))
     has_searched, open_page_files = asyncio.Event(), other._open_page_files
     is_closed, find, search = asyncio.Event(), Purger._find_leftovers, leftovers._Search.unaccounted
@@ -167,21 +167,19 @@ async def test_backup_in_the_data_directory_is_named_without_advice_to_delete_it
 ) -> None:
     (data_dir := tmp_path / "data").mkdir(0o700)
     network = backed_up_to(data_dir / "backup")
-    member = await members.start(
-        **on("sqlite", machine=Counter, directory=data_dir, network=network)
-    )
+    member = await members.start(on("sqlite", machine=Counter, directory=data_dir, network=network))
     (obstacle,) = (await member.group.purge()).obstacles
     assert "is the continuous backup; move it out" in obstacle
 
 
 async def test_injected_faults_are_no_leftovers(members: Members) -> None:
-    member = await members.start(**on("sqlite", machine=Counter))
+    member = await members.start(on("sqlite", machine=Counter))
     write_faults(member.directory, DiskFaults())
     assert not (await member.group.purge()).obstacles
 
 
 async def check_stale_log_in_another_store(members: Members) -> None:
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     await store_and_delete(members)
     await member.stop()
     data_dir = member.directory

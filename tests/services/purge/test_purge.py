@@ -48,7 +48,7 @@ async def first_event(group: Any, since: int = 0) -> object:
 
 
 async def check_sole_member(members: Members) -> None:
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     await store_and_delete(members)
     assert (await member.group.purge()).is_complete, "the purge is incomplete"
     assert not holders(member.directory.parent), "the purge is incomplete"
@@ -110,7 +110,7 @@ async def test_search_finds_value_that_planted_bug_leaves(
 async def test_query_waits_while_rows_are_rebuilt(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = (await members.start(**on("sqlite"))).group
+    group = (await members.start(on("sqlite"))).group
     await group.execute(People.add())
     rebuild, queries = PageFiles.rebuild, list[Any]()
 
@@ -125,7 +125,7 @@ async def test_query_waits_while_rows_are_rebuilt(
 
 
 async def test_watcher_that_is_behind_is_told_of_lost_events(members: Members) -> None:
-    group = (await members.start(**on("lmdb"))).group
+    group = (await members.start(on("lmdb"))).group
     since = (await group.read_events(EventRequest("people"))).revision
     await store_and_delete(members)
     await group.purge()
@@ -137,7 +137,7 @@ async def test_watcher_that_is_behind_is_told_of_lost_events(members: Members) -
 async def test_purge_under_load_erases_value_and_fails_no_command(
     members: Members, tmp_path: Path, backends: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    on_sqlite, *_ = [await members.add(**on(each)) for each in backends]
+    on_sqlite, *_ = [await members.add(on(each)) for each in backends]
     await members.form(len(backends))
     group = on_sqlite.group
     await store_and_delete(members)
@@ -178,7 +178,7 @@ async def test_purge_under_load_erases_value_and_fails_no_command(
 async def test_absent_member_purges_when_it_returns(
     members: Members, tmp_path: Path, is_removed: bool
 ) -> None:
-    absent, present, _ = [await members.add(**on(each)) for each in BACKENDS]
+    absent, present, _ = [await members.add(on(each)) for each in BACKENDS]
     await members.form(3)
     await store_and_delete(members)
     group, peer = present.group, absent.peer
@@ -199,7 +199,7 @@ async def test_absent_member_purges_when_it_returns(
 async def test_corrupt_new_snapshot_deletes_nothing(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    member = await members.start(**on("lmdb"))
+    member = await members.start(on("lmdb"))
     group = member.group
     await store_and_delete(members)
     before = snapshot_files(member)
@@ -227,7 +227,7 @@ async def test_corrupt_new_snapshot_deletes_nothing(
 async def test_rewrite_without_room_is_reported_and_group_serves(
     members: Members, backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    group = (await members.start(**on(backend))).group
+    group = (await members.start(on(backend))).group
     edits(FreeSpace.require_for_rewrite, "self.spare()", "-1").plant(monkeypatch)
     (turn,) = (await group.purge()).members
     assert "StorageFull" in turn.error
@@ -245,7 +245,7 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
 
     monkeypatch.setattr(f"{Purger.__module__}._MIN_BACKOFF", 3)
     monkeypatch.setattr(lmdb_engine, "rename_synced", fail)
-    group = (await members.start(**on("lmdb"))).group
+    group = (await members.start(on("lmdb"))).group
     await group.execute(People.add())
     await group.purge()
     await until(
@@ -258,7 +258,7 @@ async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
 async def test_copies_that_may_hold_commands_are_named_and_kept(
     members: Members, tmp_path: Path
 ) -> None:
-    member = await members.start(**on("sqlite"))
+    member = await members.start(on("sqlite"))
     backup = member.directory / f"applied-{member.group.id.short}-00-7.backup"
     rescued = next(tmp_path.rglob("*.db")).with_name("mosaik-x.rescued")
     backup.write_text(MARK)
@@ -275,7 +275,7 @@ async def test_purged_encrypted_store_restarts_without_another_turn(
     members: Members, backend: str
 ) -> None:
     key = EncryptionKey.generate()
-    member = await members.start(**on(backend, network={"encryption_key": key}))
+    member = await members.start(on(backend, network={"encryption_key": key}))
     group = member.group
     await store_and_delete(members)
     (turn,) = (await group.purge()).members
@@ -291,7 +291,7 @@ async def test_purged_encrypted_store_restarts_without_another_turn(
 
 
 async def test_purge_of_key_value_erases_old_revisions(members: Members, tmp_path: Path) -> None:
-    group = (await members.start(**on("sqlite", machine=KeyValue))).group
+    group = (await members.start(on("sqlite", machine=KeyValue))).group
     kv = KV(group)
     revision = await kv.put("ann", MARK.encode())
     await kv.put(MARK, b"")
@@ -318,7 +318,7 @@ async def test_unfinished_backfill_is_named(members: Members) -> None:
         def visit(self, key: str, note: str) -> None:
             raise ValueError
 
-    group = (await members.start(**on("sqlite", machine=Stuck))).group
+    group = (await members.start(on("sqlite", machine=Stuck))).group
     await group.execute(Stuck.begin())
     assert "the backfill visit " in (await group.purge()).obstacles[0]
 
@@ -329,7 +329,7 @@ async def test_machine_without_snapshots_is_refused(members: Members) -> None:
         def supports_snapshots(self) -> bool:
             return False
 
-    group = (await members.start(**on("sqlite", machine=Plain))).group
+    group = (await members.start(on("sqlite", machine=Plain))).group
     with pytest.raises(ConfigError, match="a purge replaces the log"):
         await group.purge()
 

@@ -45,7 +45,7 @@ from tests.groups.simulated_calls import deafen, start
 from tests.planting import Change, edits, returns, skips
 from tests.services.purge.people import MARK
 from tests.simulation.world.node import SimNode
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 from tests.support.probes import applier_of, port_of
 
 REFUSED = f"refused {MARK}"
@@ -141,7 +141,7 @@ def lagging(cluster: Cluster, node: SimNode) -> Generator[None]:
 async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
     members: Members, kind: Any, is_client: bool
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=kind))
+    member = await members.start(SERVING, machine=kind)
     async with member.client(kind()) as client:
         handle, group = client if is_client else member.group, member.group
         await handle.execute(kind.add(MARK), idempotency_key="applied")
@@ -288,7 +288,7 @@ async def test_command_whose_key_expires_on_the_way_is_sent_again_and_applied_on
         return bool(guesses) and guesses.pop()
 
     monkeypatch.setattr(RepeatFilter, "_is_repeat", guess)
-    member = await members.start(**SERVING | Settings(machine=PlainNames))
+    member = await members.start(SERVING, machine=PlainNames)
     async with member.client(PlainNames()) as client:
         handle: Any = client if is_client else member.group
         calls = [handle.execute(Add(name), idempotency_key=name) for name in "abc"]
@@ -338,7 +338,7 @@ async def test_rejection_that_cannot_be_read_is_still_a_rejection(
     def read(*_: object) -> None:
         raise CodecError("its class has changed")
 
-    member = await members.start(**SERVING | Settings(machine=kind))
+    member = await members.start(SERVING, machine=kind)
     async with member.client(kind()) as client:
         monkeypatch.setattr(ResultCodec, "read", read)
         for handle in (client, client, member.group):
@@ -350,7 +350,7 @@ async def test_rejection_that_cannot_be_encoded_is_still_a_rejection(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     returns(ResultCodec._encode_rejection, b"").plant(monkeypatch)
-    member = await members.start(**SERVING | Settings(machine=PlainNames))
+    member = await members.start(SERVING, machine=PlainNames)
     async with member.client(PlainNames()) as client:
         for handle in (client, client, member.group):
             with pytest.raises(RejectionUnavailable):

@@ -166,7 +166,7 @@ async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
 ) -> None:
     if has_bug:
         edits(wait_for_sweeps, "clock() < deadline", "False").plant(monkeypatch)
-    member = await members.start(**on("sqlite", machine=Accounts))
+    member = await members.start(on("sqlite", machine=Accounts))
     await member.group.execute(Accounts.fill())
     assert await purge(member) != has_bug
     assert has_bug or not holders(tmp_path)
@@ -195,7 +195,7 @@ async def test_wait_for_sweeps_is_bounded(
 async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(
     members: Members, tmp_path: Path
 ) -> None:
-    group = (await members.start(**on("sqlite", machine=Accounts))).group
+    group = (await members.start(on("sqlite", machine=Accounts))).group
     await group.execute(Accounts.welcome(MARK))
     await group.execute(Accounts.remind(MARK))
     while not (await group.tasks.list(state="failed") and (await group.timers.list())[0].failures):
@@ -214,7 +214,7 @@ async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(
 async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_file(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    member = await members.start(**on("sqlite", machine=Accounts))
+    member = await members.start(on("sqlite", machine=Accounts))
     await member.group.execute(Accounts.fill())
     port = port_of(member.group)
 
@@ -234,7 +234,7 @@ async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_fil
 async def test_command_says_that_it_waits_for_a_backfill(
     members: Members, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    member = await members.start(**on("sqlite", machine=Accounts))
+    member = await members.start(on("sqlite", machine=Accounts))
     await member.group.execute(Accounts.fill())
     kind: Any = machine_host_of(member.group).kind
     pace = kind._runner.pace

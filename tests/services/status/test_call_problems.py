@@ -130,7 +130,7 @@ async def attempt(call: Awaitable[object]) -> None:
 async def test_every_member_names_calls_of_any_member_for_a_while_and_stays_fit(
     members: Members,
 ) -> None:
-    leader, follower, _ = await members.form(3, **STABLE | Settings(machine=Meter))
+    leader, follower, _ = await members.form(3, STABLE, machine=Meter)
     for _ in range(3):
         assert (await leader.group.inspect()).problems == ()
         await follower.group.query(Meter.total(0.7 * limit_of(follower.group)))
@@ -156,7 +156,7 @@ def loop_time() -> float:
 
 
 async def test_fast_calls_and_rejections_are_not_reported(members: Members) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     for _ in range(3):
         await member.group.execute(Meter.work(0.4 * limit_of(member.group)))
         await member.group.query(Meter.total(0.4 * limit_of(member.group)))
@@ -166,7 +166,7 @@ async def test_fast_calls_and_rejections_are_not_reported(members: Members) -> N
 
 
 async def test_calls_beyond_the_time_limit_are_reported_as_failing(members: Members) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     async with member.client(Meter()) as client:
         for _ in range(3):
             await attempt(client.execute(Meter.work(2 * limit_of(member.group))))
@@ -182,7 +182,7 @@ async def test_calls_beyond_the_time_limit_are_reported_as_failing(members: Memb
 async def test_slow_command_of_a_timer_and_slow_backfill_are_reported_by_their_own_names(
     members: Members,
 ) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     seconds = 0.6 * limit_of(member.group)
     await member.group.execute(Meter.fill(0, 1))
     for key in range(3):
@@ -202,7 +202,7 @@ async def test_slow_command_of_a_timer_and_slow_backfill_are_reported_by_their_o
 async def test_large_changes_are_reported_before_and_after_they_exceed_the_entry(
     members: Members,
 ) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     for key, size in enumerate([9 << 20] * 3 + [17 << 20] * 3):
         await attempt(member.group.execute(Meter.fill(key, size)))
     assert await calls_of(member.group) == [
@@ -214,7 +214,7 @@ async def test_large_changes_are_reported_before_and_after_they_exceed_the_entry
 async def test_calls_with_many_values_are_reported_before_and_after_they_are_refused(
     members: Members,
 ) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     for count in [MAX_VALUES // 3] * 3 + [MAX_VALUES * 2 // 3] * 3 + [MAX_VALUES + 1] * 3:
         with suppress(FrameTooLarge):
             await member.group.execute(Meter.add([0] * count))
@@ -228,7 +228,7 @@ async def test_calls_with_many_values_are_reported_before_and_after_they_are_ref
 
 @pytest.mark.slow
 async def test_large_arguments_and_results_of_a_client_are_reported(members: Members) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     async with member.client(Meter()) as client:
         for _ in range(3):
             await client.execute(Meter.add([], bytes(3 << 20)))
@@ -242,7 +242,7 @@ async def test_large_arguments_and_results_of_a_client_are_reported(members: Mem
 
 
 async def test_query_whose_result_cannot_be_sent_is_reported_as_failing(members: Members) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     async with member.client(Meter()) as client:
         for _ in range(3):
             await attempt(client.query(Meter.unfit()))
@@ -253,7 +253,7 @@ async def test_slow_query_of_a_client_counts_once_with_the_encoding_of_its_resul
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     encode = ResultCodec.encode_within
-    member = await members.start(**METER)
+    member = await members.start(METER)
     async with member.client(Meter()) as client:
         limit = limit_of(member.group)
 
@@ -284,7 +284,7 @@ def outcomes(group: AnyGroup) -> tuple[int, int, int]:
 async def test_only_commands_that_took_effect_count_as_applied(
     members: Members, *, is_client: bool
 ) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     async with member.client(Meter()) as client:
         caller: Any = client if is_client else member.group
         for word in "yes", "no", "bug":
@@ -297,7 +297,7 @@ async def test_only_commands_that_took_effect_count_as_applied(
 
 @pytest.mark.usefixtures("packs")
 async def test_slow_rows_of_an_import_are_reported(members: Members) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     await member.group.execute_each([Meter.work(0.6 * limit_of(member.group))] * 3)
     assert await calls_of(member.group) == [("command", "work", "time")]
     assert replica_of(member.group).activity.commands.by_name["@pack"]["succeeded"]
@@ -309,7 +309,7 @@ async def test_slow_rows_of_an_import_are_reported(members: Members) -> None:
 async def test_import_counts_only_the_rows_that_took_effect_as_applied(
     members: Members, good: int, *, is_client: bool
 ) -> None:
-    member = await members.start(**METER)
+    member = await members.start(METER)
     async with member.client(Meter()) as client:
         caller: Any = client if is_client else member.group
         with pytest.raises(ImportStopped):

@@ -13,7 +13,7 @@ from mosaik.monitoring.metrics import _time_left
 from mosaik.replica.telemetry.expiries import Expiries
 from mosaik.services.server.operations import _require_quorum
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
-from tests.support.fakes import FakeNode, World
+from tests.support.fakes import FakeNode
 from tests.support.members import DISKLESS, Members, Settings
 from tests.support.probes import mesh_of, replica_of, report_of
 from tests.waiting import until
@@ -32,7 +32,7 @@ def issue(node: FakeNode, seconds: int, now: float | None = None) -> None:
 async def test_ticket_is_announced_and_then_named_as_the_only_cause(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = [(await members.add(**TICKETED)).node for _ in range(3)]
+    nodes = [(await members.add(TICKETED)).node for _ in range(3)]
     for node, seconds in zip(nodes, (1000, 1000, 100_000), strict=True):
         issue(node, seconds)
     await members.form(3)
@@ -71,8 +71,8 @@ async def test_ticket_is_announced_and_then_named_as_the_only_cause(
         assert "ticket_expired" not in remedies(0)
 
 
-async def test_ticket_that_expired_before_the_start_has_its_end_date(world: World) -> None:
-    node = await world.node()
+async def test_ticket_that_expired_before_the_start_has_its_end_date(members: Members) -> None:
+    node = await members.world.node()
     issue(node, 1000, now=5000)
     found = Expiries().ticket([VALIDATOR], node.entry().entry, time.time())
     assert found is not None

@@ -78,7 +78,7 @@ async def test_status_warns_of_timers_before_a_command_fails_and_until_they_are_
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(schedule, "MAX_SCHEDULED_BYTES", 105_000)
-    member = await members.start(**SERVING | Settings(machine=Reminders))
+    member = await members.start(SERVING, machine=Reminders)
     group = member.group
     warnings: list[bool] = []
     for number in range(10):
@@ -97,7 +97,7 @@ async def test_status_warns_of_timers_before_a_command_fails_and_until_they_are_
 
 
 async def test_report_measures_backfills_schema_versions_and_revocations(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Reminders))
+    member = await members.start(SERVING, machine=Reminders)
     group = member.group
     await group.execute_many([Reminders.note(1, ""), Reminders.start_check()])
     async with member.operator() as operator:
@@ -108,7 +108,7 @@ async def test_report_measures_backfills_schema_versions_and_revocations(members
 
 
 async def test_quota_warns_before_it_is_reached(members: Members) -> None:
-    group = (await members.start(**SERVING | Settings(machine=KeyValue))).group
+    group = (await members.start(SERVING, machine=KeyValue)).group
     kv = KV(group)
     await kv.set_quota(10_000)
     codes: list[list[str]] = []
@@ -124,7 +124,7 @@ async def test_status_warns_of_clients_and_counts_those_of_one_identity(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shared = SecretKey.generate()
-    member = await members.start(**serving_within(ClientsSection(max_clients=5)))
+    member = await members.start(serving_within(ClientsSection(max_clients=5)))
     async with AsyncExitStack() as stack:
         for identity in (shared, shared, None, None):
             assert not warned(member.group)
@@ -137,14 +137,12 @@ async def test_status_warns_of_clients_and_counts_those_of_one_identity(
 
 
 async def test_node_that_serves_no_clients_has_no_warning(members: Members) -> None:
-    member = await members.start(**serving_within(ClientsSection(max_clients=0)))
+    member = await members.start(serving_within(ClientsSection(max_clients=0)))
     assert not warned(member.group)
 
 
 async def test_status_warns_of_the_watches_of_one_client(members: Members) -> None:
-    member = await members.start(
-        **serving_within(ClientsSection(max_requests=10)) | Settings(machine=KeyValue)
-    )
+    member = await members.start(serving_within(ClientsSection(max_requests=10)), machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv = KV(client)
         waits = [asyncio.ensure_future(anext(kv.watch(f"a/{n}", since=0))) for n in range(4)]
@@ -158,7 +156,7 @@ async def test_status_warns_of_the_watches_of_one_client(members: Members) -> No
 async def test_status_warns_of_open_files(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    member = await members.start(**SERVING)
+    member = await members.start(SERVING)
     most = 2 * (count_open_files() or 0)
     monkeypatch.setattr(manager, "open_files_limit", lambda: most)
     assert not warned(member.group)
@@ -169,7 +167,7 @@ async def test_status_warns_of_open_files(
 
 
 async def test_report_measures_the_etcd_port(members: Members) -> None:
-    node = await members.start(**with_front())
+    node = await members.start(with_front())
     async with connect(etcd_address(node)) as client:
         await client.watch(key=b"a")
         await client.watch(key=b"b")
@@ -180,7 +178,7 @@ async def test_report_measures_the_etcd_port(members: Members) -> None:
 async def test_limit_of_another_member_is_named_and_holds_up_no_restart(
     members: Members, tmp_path: Path
 ) -> None:
-    await members.form(2, **on_sqlite(tmp_path) | Settings(machine=Counter))
+    await members.form(2, on_sqlite(tmp_path), machine=Counter)
     one, two = members
     replica_of(two.group).state.node_limits.sources["test"] = lambda: [
         LimitReport("clients", 9, 10)

@@ -201,7 +201,7 @@ async def test_volume_that_hangs_stops_neither_the_group_nor_the_watch_of_memory
 async def test_shortage_of_another_member_is_reported_but_holds_up_no_restart(
     members: Members,
 ) -> None:
-    leader, short, _ = await members.form(3, **STABLE)
+    leader, short, _ = await members.form(3, STABLE)
     low = ResourceReport(kind="memory", name="machine", size=9, available=1, is_low=True)
     replica_of(short.group).state.resources = lambda: (low,)
     report = await report_with(leader.group, codes)

@@ -18,7 +18,7 @@ from mosaik.replica.bonds import statuses
 from mosaik.replica.telemetry.activity import MAX_EVENTS, Activity
 from tests.services.status.reports import SECRET, STABLE, Broken, codes, report_with
 from tests.support.fakes import FakeStore, fast
-from tests.support.members import DISKLESS, Members, Settings
+from tests.support.members import DISKLESS, Members
 from tests.support.probes import mesh_of, replica_of
 
 ONE = Counter.Increment(1)
@@ -27,7 +27,7 @@ ONE = Counter.Increment(1)
 async def test_follower_reports_progress_address_and_version_of_every_member(
     members: Members,
 ) -> None:
-    _, follower, _ = await members.form(3, **STABLE)
+    _, follower, _ = await members.form(3, STABLE)
     index = int(await follower.group.execute(ONE))
     # The leader may count the last acknowledgement only with its next heartbeat.
     await report_with(
@@ -42,7 +42,7 @@ async def test_follower_reports_progress_address_and_version_of_every_member(
 
 
 async def test_problems_escalate_as_voters_crash(members: Members) -> None:
-    leader, first, second = await members.form(3, **STABLE)
+    leader, first, second = await members.form(3, STABLE)
     first.node.crash()
     report = await report_with(leader.group, codes)
     assert (report.has_quorum, codes(report)) == (True, ["quorum_at_risk", "member_unreachable"])
@@ -65,7 +65,7 @@ async def test_problems_escalate_as_voters_crash(members: Members) -> None:
 async def test_member_with_hung_store_reports_and_is_seen_lagging(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader, hung, other = await members.form(3, **STABLE)
+    leader, hung, other = await members.form(3, STABLE)
     await report_with(
         leader.group, lambda each: all(m.match_index == each.last_index for m in each.members)
     )
@@ -99,7 +99,7 @@ def test_commit_history_returns_only_an_index_that_is_old_enough(
 
 
 async def test_outdated_code_shows_on_the_leader_and_holds_up_no_deploy(members: Members) -> None:
-    leader, outdated, _ = await members.form(3, **STABLE)
+    leader, outdated, _ = await members.form(3, STABLE)
     replica_of(outdated.group).state.has_outdated_code = True
     report = await report_with(leader.group, lambda each: codes(each) == ["code_changed"])
     assert outdated.peer.short in report.problems[0].message
@@ -108,7 +108,7 @@ async def test_outdated_code_shows_on_the_leader_and_holds_up_no_deploy(members:
 
 @pytest.mark.slow
 async def test_full_disk_of_one_member_shows_on_the_others(members: Members) -> None:
-    leader, full, other = await members.form(3, **STABLE)
+    leader, full, other = await members.form(3, STABLE)
     store: FakeStore = full.storage
     store.fail = lambda _: StorageFull(SECRET)
     await leader.group.execute(ONE)
@@ -124,7 +124,7 @@ async def test_full_disk_of_one_member_shows_on_the_others(members: Members) -> 
 
 @pytest.mark.slow
 async def test_majority_with_full_disks_is_no_quorum_on_every_member(members: Members) -> None:
-    leader, *followers = await members.form(3, **STABLE)
+    leader, *followers = await members.form(3, STABLE)
     stores: list[FakeStore] = [each.storage for each in followers]
     for store in stores:
         store.fail = lambda _: StorageFull("no space")
@@ -145,7 +145,7 @@ async def test_majority_with_full_disks_is_no_quorum_on_every_member(members: Me
 async def test_silent_member_delays_one_call_and_becomes_unreachable(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader, silent, _ = await members.form(3, **STABLE)
+    leader, silent, _ = await members.form(3, STABLE)
     mesh_of(silent.group).statuses.describe = None
     monkeypatch.setattr(statuses, "REPLY_TIMEOUT", 0.05)
     await leader.group.inspect()
@@ -158,14 +158,14 @@ async def test_silent_member_delays_one_call_and_becomes_unreachable(
 
 
 async def test_node_waiting_for_bootstrap_says_how_many_nodes_have_met(members: Members) -> None:
-    group = (await members.join(**DISKLESS | Settings(consensus=fast(bootstrap_expect=3)))).group
+    group = (await members.join(DISKLESS, consensus=fast(bootstrap_expect=3))).group
     report = await report_with(group, lambda each: each.log)
     assert (report.has_quorum, codes(report)) == (False, ["not_bootstrapped"])
     assert "1 of the 3 expected nodes" in report.problems[0].message
 
 
 async def test_report_of_failed_store_keeps_members_and_omits_error_text(members: Members) -> None:
-    member = await members.start(**DISKLESS)
+    member = await members.start(DISKLESS)
     group = member.group
     store: FakeStore = member.storage
     store.refuse_open = StorageUnavailable(SECRET)
@@ -182,7 +182,7 @@ async def test_report_of_failed_store_keeps_members_and_omits_error_text(members
 async def test_report_of_ended_group_names_the_error_but_no_application_data(
     members: Members,
 ) -> None:
-    group = (await members.start(**DISKLESS | Settings(machine=Broken))).group
+    group = (await members.start(DISKLESS, machine=Broken)).group
     with pytest.raises(GroupTerminated, match=SECRET):
         await group.execute(ONE)
     report = await report_with(group, lambda each: each.events[-1].kind == "ended")
@@ -192,7 +192,7 @@ async def test_report_of_ended_group_names_the_error_but_no_application_data(
 
 
 async def test_counters_count_commands_and_histograms_count_batches(members: Members) -> None:
-    group = (await members.start(**DISKLESS)).group
+    group = (await members.start(DISKLESS)).group
     before = (await group.inspect()).activity
     await group.execute_many([ONE] * 50)
     after = (await group.inspect()).activity
@@ -206,7 +206,7 @@ async def test_each_step_is_logged_once_with_fields(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "mosaik.groups")
-    member = await members.start(**DISKLESS)
+    member = await members.start(DISKLESS)
     await member.group.execute(ONE)
     group = await member.restart()
     await member.stop()

@@ -21,7 +21,7 @@ from mosaik.machines import Counter
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.state_machine.protocol.error_site import MAX_FRAMES_BYTES, format_frames, is_unexpected
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Member, Members, Settings
+from tests.support.members import SERVING, Member, Members
 
 OPS = KEY.issue("ops", role="operator")
 
@@ -73,7 +73,7 @@ async def failed_tasks(member: Member) -> list[TaskReport]:
 async def test_failed_command_has_its_index_and_only_the_frames_of_the_application(
     members: Members,
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     error = await error_of(member.group.execute(Shop.buy("hunter2")))
     cause = cause_of(error)
     assert cause.index == await member.group.execute(Shop.order()) - 1
@@ -85,7 +85,7 @@ async def test_failed_command_has_its_index_and_only_the_frames_of_the_applicati
 
 @pytest.mark.parametrize("has_key", [True, False])
 async def test_client_gets_frames_only_with_the_group_key(members: Members, has_key: bool) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop(), key=KEY if has_key else OPS) as client:
         batch = await error_of(client.execute_many([Shop.buy("a"), Shop.buy("b")]))
         assert isinstance(batch, BatchRejected)
@@ -104,7 +104,7 @@ async def test_client_gets_frames_only_with_the_group_key(members: Members, has_
 async def test_query_bug_is_logged_once_a_second_and_a_refusal_never(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     async with member.client(Shop()) as client:
         assert (await error_of(client.query(Shop.price("no")))).__cause__ is None
         assert isinstance(await error_of(member.group.query(Counter.Value())), CodecError)
@@ -118,7 +118,7 @@ async def test_query_bug_is_logged_once_a_second_and_a_refusal_never(
 
 
 async def test_operator_gets_the_frames_of_tasks_only_with_the_group_key(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     raised, returned = await failed_tasks(member)
     assert (", in mail" in raised.error_frames, raised.error_index) == (True, None)
     assert ", in buy" in returned.error_frames
@@ -136,7 +136,7 @@ async def test_large_backlog_of_tasks_keeps_no_frames(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lifecycle, "_MAX_SIZE_FOR_FRAMES", 100)
-    member = await members.start(**SERVING | Settings(machine=Shop))
+    member = await members.start(SERVING, machine=Shop)
     assert [it.error_frames for it in await failed_tasks(member)] == ["", ""]
 
 

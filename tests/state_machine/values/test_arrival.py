@@ -36,7 +36,7 @@ from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.state_machine.values.shapes import shape_of
 from mosaik.testing import MachineHarness, check_machine
 from tests.state_machine.values.bookings import BERLIN, OFFSET, REPEATED, Calendar, Slot
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 ID: Final = UUID(int=7)
 
@@ -206,7 +206,7 @@ async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(
 ) -> None:
     of, values = CASES[name]
     store = store_of(of)
-    member = await members.start(**SERVING | Settings(machine=store))
+    member = await members.start(SERVING, machine=store)
     async with member.client(store()) as client:
         for target in (member.group, client):
             events = watch(target, type=of, since=0)
@@ -231,7 +231,7 @@ async def test_watcher_without_a_type_gets_a_datetime_with_its_zone(
         def tick(self) -> None:
             self.emit("tick", value)
 
-    member = await members.start(**SERVING | Settings(machine=Clock))
+    member = await members.start(SERVING, machine=Clock)
     await member.group.execute(Clock.tick())
     assert exactly((await anext(watch(member.group, since=0))).value) == exactly(value)
 

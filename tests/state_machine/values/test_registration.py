@@ -15,7 +15,7 @@ from mosaik.encoding.codec import decode_json
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import register_type
 from mosaik.testing import MachineHarness
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 
 def save(array: Any) -> bytes:
@@ -63,7 +63,7 @@ async def test_registered_array_is_an_argument_state_a_result_and_an_event(
     members: Members,
 ) -> None:
     vector = np.array([1.0, 2.0])
-    member = await members.start(**SERVING | Settings(machine=Sums))
+    member = await members.start(SERVING, machine=Sums)
     async with member.client(Sums()) as client:
         await client.execute(Sums.add(vector), idempotency_key="a")
         with pytest.raises(Rejected):

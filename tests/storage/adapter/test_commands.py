@@ -72,7 +72,7 @@ async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
             super().write(batch)
 
     store = Untyped()
-    member = await members.add(**SOLE)
+    member = await members.add(SOLE)
     counter = member.join(machine=Counter(), storage=store)
     names = member.join(machine=Map(str, bytes), storage=store)
     await counter.when().online()
@@ -102,7 +102,7 @@ async def test_commands_of_an_import_come_once_each_and_share_indexes_only_under
     monkeypatch.setattr(importing, "_ROUND_TIME", inf)
     store: Any = Audited()
     rows = [Tally.add(-1 if it == 20 else it) for it in range(200)]
-    member = await members.add(**SOLE)
+    member = await members.add(SOLE)
     group = member.join(machine=Tally(), storage=store)
     await group.execute_each(rows, on_rejected=lambda _row, _error: None)
     await member.stop()
@@ -138,7 +138,7 @@ async def test_commands_omit_timers_and_include_those_with_a_key(members: Member
             seen.extend(each for _, each in batch.commands())
             super().write(batch)
 
-    member = await members.add(**SOLE)
+    member = await members.add(SOLE)
     async with asyncio.timeout(30):
         group = await member.start(machine=Alarm(), storage=Untyped())
         await group.execute(Alarm.set(), idempotency_key="once")

@@ -32,7 +32,7 @@ from tests.platforms import needs_posix
 from tests.storage.adapter.stores import AdaptedLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, SOLE, add, refusal, run_remedy
 from tests.storage.stores import require
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -199,7 +199,7 @@ def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: 
     shutil.copytree(node / "lmdb", tmp_path / "before")
 
     async def run() -> None:
-        async with Members(node, **SOLE) as members:
+        async with Members(node, SOLE) as members:
             group = (await members.start(directory=node, storage="lmdb")).group
             await group.execute(Counter.Increment(1))
             shutil.copytree(node, tmp_path / "killed")
@@ -359,7 +359,7 @@ def test_dangling_link_is_refused_without_a_data_directory(tmp_path: Path) -> No
     (tmp_path / "raft").symlink_to(tmp_path / "volume" / "raft")
 
     async def run() -> None:
-        async with Members(tmp_path, **SOLE | Settings(directory=None)) as members:
+        async with Members(tmp_path, SOLE, directory=None) as members:
             await members.start(
                 network={"identity": SecretKey.generate()}, storage=LmdbLogStore(tmp_path / "raft")
             )
@@ -401,7 +401,7 @@ def test_log_is_not_used_before_its_entry_is_durable(
         sync_directory(directory)
 
     async def keep_trying() -> None:
-        async with Members(node, **SOLE) as members:
+        async with Members(node, SOLE) as members:
             group = (await members.join(directory=node, storage="lmdb")).group
             running = replica_of(group)
             await until(lambda: running.activity.counters.store_failures > 1 or bool(running.view))
@@ -436,7 +436,7 @@ def test_manifest_is_written_off_the_event_loop_and_not_per_command(
 @pytest.mark.slow
 def test_any_store_is_accepted_after_leave(node: Path) -> None:
     async def leave() -> None:
-        async with Members(node, **SOLE) as members:
+        async with Members(node, SOLE) as members:
             group = (await members.start(directory=node, storage="lmdb")).group
             await group.leave(end_cluster=True)
 

@@ -36,7 +36,7 @@ def add(
     """Start the node, increment the counter, stop the node, and return the count."""
 
     async def run() -> int:
-        async with asyncio.timeout(60), Members(data_dir, **SOLE) as members:
+        async with asyncio.timeout(60), Members(data_dir, SOLE) as members:
             member = await members.add(directory=data_dir, storage=storage)
             group = await member.start(key=key, machine=machine, consensus=quick(**consensus))
             return int((await group.execute(Counter.Increment(1))).result)

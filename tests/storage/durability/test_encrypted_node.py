@@ -63,7 +63,7 @@ def node_in(
 
 async def fill(members: Members, directory: Path, *keys: EncryptionKey, **options: Any) -> None:
     """Leave the marker in a snapshot, in the log after it, and in a backup."""
-    member = await members.start(**node_in(directory, *keys, **options))
+    member = await members.start(node_in(directory, *keys, **options))
     group = member.group
     await group.execute(Put("in snapshot", VALUE))
     await group.snapshot()
@@ -82,7 +82,7 @@ async def require_values(group: AnyGroup) -> None:
 async def require_serves(
     members: Members, directory: Path, *keys: EncryptionKey, **options: Any
 ) -> None:
-    member = await members.add(**node_in(directory, *keys, **options))
+    member = await members.add(node_in(directory, *keys, **options))
     try:
         await require_values(await member.start())
     finally:
@@ -196,7 +196,7 @@ async def test_saved_copy_of_a_write_ahead_log_does_not_hold_the_marker(
     members: Members, tmp_path: Path
 ) -> None:
     crashed = tmp_path / "crashed"
-    member = await members.start(**node_in(tmp_path / "node", KEY))
+    member = await members.start(node_in(tmp_path / "node", KEY))
     group = member.group
     await group.execute_many([Put("key", VALUE)] * 3)
     shutil.copytree(tmp_path / "node", crashed)
@@ -261,9 +261,9 @@ async def test_members_with_different_keys_share_snapshots_and_repairs(
 ) -> None:
     one, two, three = (tmp_path / name for name in "abc")
     await fill(members, one, KEY)
-    group = (await members.start(**node_in(one, KEY))).group
-    plain = (await members.start(**node_in(two))).group
-    third = await members.start(**node_in(three, NEW_KEY))
+    group = (await members.start(node_in(one, KEY))).group
+    plain = (await members.start(node_in(two))).group
+    third = await members.start(node_in(three, NEW_KEY))
     await plain.when().voter()
     await third.group.when().voter()
     for _ in range(3):
@@ -289,7 +289,7 @@ async def test_operator_without_the_key_fetches_an_encrypted_backup(
 ) -> None:
     await fill(members, tmp_path / "old", KEY)
     backup, new = tmp_path / "hot.backup", tmp_path / "new"
-    member = await members.start(**node_in(tmp_path / "old", KEY))
+    member = await members.start(node_in(tmp_path / "old", KEY))
     group = member.group
     await group.execute(Put("large", random.Random(1).randbytes(600_000)))
     async with member.operator() as operator:
@@ -347,9 +347,9 @@ async def test_offline_tools_take_the_key_and_write_no_plaintext(
     directory, key, plan = tmp_path / "node", key_option(tmp_path, KEY), tmp_path / "plan.json"
     url = f"sqlite://{directory}/sqlite.db"
     await fill(members, directory, KEY)
-    member = await members.start(**node_in(directory, KEY))
+    member = await members.start(node_in(directory, KEY))
     group = member.group
-    lost = await members.start(**node_in(tmp_path / "lost", NEW_KEY))
+    lost = await members.start(node_in(tmp_path / "lost", NEW_KEY))
     await lost.group.when().voter()
     await group.execute(Put("after the promotion", VALUE))
     await lost.stop()

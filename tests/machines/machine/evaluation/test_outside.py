@@ -22,7 +22,7 @@ from mosaik.testing import MachineHarness
 from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Account, Gauge, Ledger, on_thread
 from tests.planting import Change, edits, returns, skips
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 CONTAINERS: list[Any] = [
     [2, 1],
@@ -198,7 +198,7 @@ def test_results_do_not_share_what_a_frozen_record_caches() -> None:
 
 async def test_reset_and_restore_are_refused_on_the_instance_of_a_group(members: Members) -> None:
     ledger, empty = Ledger(), [*Ledger().snapshot()]
-    member = await members.start(**SERVING | Settings(machine=ledger))
+    member = await members.start(SERVING, machine=ledger)
     await member.group.execute(Ledger.run(["self.journal[0].cents = 7"]))
     for call in ledger.reset, lambda: ledger.restore(empty):
         with pytest.raises(ConfigError, match="would bypass the log"):

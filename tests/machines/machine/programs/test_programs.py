@@ -18,7 +18,7 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.machine.views.savepoint import Savepoint
 from mosaik.state_machine.values.shapes import shape_of
-from tests.coordination.cluster import AnyGroup, Cluster, simulated
+from tests.coordination.cluster import Cluster, simulated
 from tests.machines.machine.programs.steps import (
     Branch,
     Gauge,
@@ -28,6 +28,7 @@ from tests.machines.machine.programs.steps import (
     generate,
 )
 from tests.planting import Change, Patches, replaces, returns, skips
+from tests.support.members import AnyGroup
 
 _PROGRAMS_PER_LEADER: Final = 25
 

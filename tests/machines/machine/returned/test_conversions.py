@@ -92,7 +92,7 @@ def test_member_that_is_no_text_stays_unknown() -> None:
 
 
 async def test_retry_under_new_code_gets_the_cached_result_with_members(members: Members) -> None:
-    member = await members.add(**DURABLE)
+    member = await members.add(DURABLE)
     await deploy(member, OLD)
     await member.group.execute(OLD.sell(), idempotency_key="a")
     await deploy(member, NEW)

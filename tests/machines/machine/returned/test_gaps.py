@@ -28,7 +28,7 @@ from tests.machines.machine.returned.shop import (
     shop,
 )
 from tests.planting import edits, returns, skips
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 FIRST = shop()
 
@@ -206,14 +206,14 @@ async def test_planted_client_that_sends_anyway_loses_the_result(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
     returns(Dispatcher._keep_readable, True).plant(monkeypatch)
-    member = await members.start(**SERVING | Settings(machine=FIRST))
+    member = await members.start(SERVING, machine=FIRST)
     async with member.client((edited := shop(*UNMARKED))()) as client:
         with pytest.raises(ResultUnavailable, match=r"applied at index .*Receipt\.amount"):
             await client.execute(edited.pay(700))
 
 
 async def test_client_that_could_not_read_a_result_sends_nothing(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=FIRST))
+    member = await members.start(SERVING, machine=FIRST)
     async with member.client((edited := shop(*UNMARKED))()) as client:
         calls = client.execute(edited.run("self.paid = 1")), client.execute(edited.pay(700))
         await calls[0]
@@ -224,7 +224,7 @@ async def test_client_that_could_not_read_a_result_sends_nothing(members: Member
 
 @pytest.mark.slow
 async def test_old_client_is_refused_what_has_a_retired_field(members: Members) -> None:
-    member = await members.add(**DURABLE)
+    member = await members.add(DURABLE)
     for machine in (FIRST, shop(*RETIRED)):
         await deploy(member, machine)
         await member.group.execute(machine.pay(700))
@@ -245,7 +245,7 @@ async def test_old_client_is_refused_what_has_a_retired_field(members: Members) 
 
 @pytest.mark.slow
 async def test_cached_result_and_replayed_event_have_the_recorded_default(members: Members) -> None:
-    member = await members.add(**DURABLE)
+    member = await members.add(DURABLE)
     for machine in (FIRST, shop(*fee(5))):
         await deploy(member, machine)
         await member.group.execute(machine.pay(700), idempotency_key="paid")
@@ -266,7 +266,7 @@ async def test_cached_result_and_replayed_event_have_the_recorded_default(member
 async def test_idle_client_learns_a_new_spec_before_its_command_is_applied(
     members: Members,
 ) -> None:
-    member = await members.add(**DURABLE)
+    member = await members.add(DURABLE)
     await deploy(member, FIRST)
     retired = shop(*RETIRED)
     await deploy(member, retired, auto_upgrade=False)
@@ -309,7 +309,7 @@ class Shop(Machine, name="shop"):
 async def test_client_keeps_its_calls_and_its_type_across_a_change_from_str_to_an_enum(
     members: Members, is_client_older: bool
 ) -> None:
-    member = await members.add(**DURABLE)
+    member = await members.add(DURABLE)
     old, new = release(source=TEXT), release(("Status = str", "Status = State"), source=TEXT)
     served, caller = (new, old) if is_client_older else (old, new)
     await deploy(member, old)

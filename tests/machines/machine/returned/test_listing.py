@@ -15,7 +15,7 @@ from mosaik.testing import MachineHarness
 from mosaik.web import http_error
 from tests.machines.machine.returned.shop import names_of, shop
 from tests.planting import edits, returns
-from tests.support.members import SERVING, Members, Settings
+from tests.support.members import SERVING, Members
 
 MORE = (
     "def receipt(",
@@ -158,7 +158,7 @@ def test_invalid_listing_is_refused(edit: tuple[str, str], message: str) -> None
 
 
 async def test_command_with_unlisted_event_changes_nothing(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=SHOP))
+    member = await members.start(SERVING, machine=SHOP)
     with pytest.raises(CommandFailed, match="Refund is not listed"):
         await member.group.execute(SHOP.run("self.paid = 1; self.emit('a', Refund(1))"))
     assert await member.group.query(SHOP.total()) == 0
@@ -166,7 +166,7 @@ async def test_command_with_unlisted_event_changes_nothing(members: Members) -> 
 
 async def test_watch_checks_the_class_of_each_event(members: Members) -> None:
     classes = names_of(SHOP)
-    member = await members.start(**SERVING | Settings(machine=SHOP))
+    member = await members.start(SERVING, machine=SHOP)
     async with member.client(SHOP()) as client:
         await client.execute(SHOP.run("self.emit('a', {'number': 1}); self.emit('b', receipt(5))"))
         events = watch(client, type=classes["Receipt"] | None, since=0)
@@ -178,6 +178,6 @@ async def test_watch_checks_the_class_of_each_event(members: Members) -> None:
 
 
 async def test_watch_of_key_value_names_the_other_watch(members: Members) -> None:
-    member = await members.start(**SERVING | Settings(machine=KeyValue))
+    member = await members.start(SERVING, machine=KeyValue)
     with pytest.raises(ConfigError, match=r"KV\.watch"):
         watch(member.group)

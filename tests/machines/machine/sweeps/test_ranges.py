@@ -31,7 +31,7 @@ from tests.groups.upgrades.releases import (
 )
 from tests.groups.upgrades.support import on_sqlite, record_without_sweeping
 from tests.planting import Change, edits, skips
-from tests.support.members import Members, Settings
+from tests.support.members import Members
 from tests.waiting import until
 
 TABLE = "dict[str, Order] = {}", "Table[str, Order]"
@@ -195,7 +195,7 @@ async def test_new_leader_continues_a_range_from_its_snapshot(
     members: Members, tmp_path: Path
 ) -> None:
     code = release(SEEN, TABLE, backfill("self.seen += key + ' '; 1 / (row.cents - 150)"))
-    old, new, _ = await members.form(3, **on_sqlite(tmp_path) | Settings(machine=code))
+    old, new, _ = await members.form(3, on_sqlite(tmp_path), machine=code)
     await group.run(old, FILL.format(300))
     await group.run(old, start("start='0100', stop='0200'"))
     await until(lambda: old.machine.seen.endswith("0149 "))

@@ -106,7 +106,7 @@ async def failed(member: Member) -> Any:
 
 
 async def run_once(members: Members, count: int) -> None:
-    leader, *_ = await members.form(count, **PATIENT)
+    leader, *_ = await members.form(count, PATIENT)
     SCRIPT.bodies["a"] = delete_and_purge
     await leader.group.execute(Office.add("a"))
     await until(lambda: "purged" in leader.machine.finished or len(SCRIPT.runs) > 1, 60)
@@ -142,7 +142,7 @@ async def test_purging_task_is_repeated_with_planted_bug(
 
 @pytest.mark.slow
 async def test_each_call_of_concurrent_callers_gets_a_later_purge(members: Members) -> None:
-    leader, follower, _ = await members.form(3, **PATIENT)
+    leader, follower, _ = await members.form(3, PATIENT)
     calls: list[tuple[int, int]] = []
 
     async def check(group: Any) -> None:
@@ -164,7 +164,7 @@ async def test_each_call_of_concurrent_callers_gets_a_later_purge(members: Membe
 
 async def runs_during_long_turn(members: Members, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Keep the former leader in its turn beyond the lease and the timeout, and block its renewals."""
-    leader, *_ = await members.form(3, **PATIENT)
+    leader, *_ = await members.form(3, PATIENT)
     turns, proceed = Turns(monkeypatch), asyncio.Event()
     may_claim = Purger._may_claim
     worker: Any = machine_host_of(leader.group).leader.task_runner
@@ -231,7 +231,7 @@ async def test_long_purge_repeats_task_with_planted_bug(
 async def purges_after_restart(
     body: Any, members: Members, purges: set[int], patch: pytest.MonkeyPatch
 ) -> int:
-    member = await members.start(**IMPATIENT)
+    member = await members.start(IMPATIENT)
     turns = Turns(patch)
     SCRIPT.bodies["a"] = body
     await member.group.execute(Office.add("a"))
@@ -274,7 +274,7 @@ async def test_rerun_does_not_join_a_purge_whose_call_has_returned(
             await asyncio.Event().wait()
         return await purge(run)
 
-    member = await members.start(**IMPATIENT)
+    member = await members.start(IMPATIENT)
     SCRIPT.bodies["a"] = body
     await member.group.execute(Office.add("a"))
     await finished(member, "deleted")
@@ -295,7 +295,7 @@ async def test_run_of_dead_former_leader_is_repeated_when_its_lease_expires(
             await asyncio.Event().wait()
         return Office.done("again")
 
-    leader, follower, _ = await members.form(3, **PATIENT)
+    leader, follower, _ = await members.form(3, PATIENT)
     SCRIPT.bodies["a"] = body
     await leader.group.execute(Office.add("a"))
     await finished(follower, "again")
@@ -309,7 +309,7 @@ async def test_run_on_former_leader_can_be_cancelled(members: Members) -> None:
         await run.group.tasks.cancel(id=run.id)
         await asyncio.Event().wait()
 
-    leader, *_ = await members.form(3, **PATIENT)
+    leader, *_ = await members.form(3, PATIENT)
     SCRIPT.bodies["a"] = body
     await leader.group.execute(Office.add("a", queue="q"))
     await leader.group.execute(Office.add("next", queue="q"))
@@ -322,7 +322,7 @@ async def test_run_on_former_leader_can_be_cancelled(members: Members) -> None:
 async def test_incomplete_purge_fails_task_at_once_and_retry_begins_another(
     members: Members, purges: set[int]
 ) -> None:
-    leader, _, absent = await members.form(3, **PATIENT)
+    leader, _, absent = await members.form(3, PATIENT)
     await absent.stop()
     SCRIPT.bodies["a"] = purge
     await leader.group.execute(Office.add("a"))
@@ -361,7 +361,7 @@ async def test_task_that_was_cancelled_and_has_not_stopped_fails_the_purge(
             await may_end.wait()
         await may_end.wait()
 
-    member = await members.start(**PATIENT)
+    member = await members.start(PATIENT)
     may_end = asyncio.Event()
     SCRIPT.bodies["a"] = body
     await member.group.execute(Office.add("a", key="k"))
@@ -388,7 +388,7 @@ async def test_task_without_data_whose_purge_failed_does_not_fail_later_ones(
 
 
 async def test_task_cannot_leave(members: Members) -> None:
-    member = await members.start(**PATIENT)
+    member = await members.start(PATIENT)
     errors: list[BaseException | None] = []
 
     async def body(run: TaskRun) -> None:

@@ -130,7 +130,7 @@ async def ship_first_base(
     members: Members, remote: Remote, voters: int = 1, **settings: Unpack[Settings]
 ) -> list[AnyGroup]:
     """Form a group, and wait for the backup of some commands. Return the handles, the leader's first."""
-    await members.form(voters, **settings)
+    await members.form(voters, settings)
     await remote.shipped(await add(members[0].group))
     return sorted(members.groups, key=lambda each: not each.is_leader)
 
