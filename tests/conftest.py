@@ -37,7 +37,7 @@ pytest.register_assert_rewrite(
     "tests.cli.project",
     "tests.consensus.state.clocks",
     "tests.groups.upgrades.rollout",
-    "tests.machines.key_value_calls",
+    "tests.machines.key_value.calls",
     "tests.machines.machine.tasks.leader_log",
     "tests.processes.support.operating",
     "tests.replica.log.rollbacks",

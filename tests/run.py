@@ -45,12 +45,13 @@ SELECTIONS: Final = {
 #: The tests of a package that are not in the directory of its name.
 OTHER_TESTS: Final = {
     "admin": ("cli/log", "cli/recover"),
+    "client": ("services/server",),
     "consensus": ("groups/scenarios", "simulation/core"),
     "groups": ("campaigns", "processes", "simulation/selftest"),
     "machines": ("groups/upgrades", "processes/tasks", "campaigns/workloads/tasks"),
     "network": ("test_network.py",),
     "replica": ("groups", "campaigns", "processes", "simulation/selftest"),
-    "schema": ("cli/test_schema.py", "groups/upgrades"),
+    "schema": ("cli/schema", "groups/upgrades"),
     "services": ("client", "monitoring"),
     "state_machine": ("groups/upgrades",),
     "storage": ("campaigns/workloads/test_kills.py", "testing/storage"),

@@ -35,7 +35,7 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.admin.logs import entries_of
 from tests.admin.notes import Notes
 from tests.planting import Bug, bug, edits, returns
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 from tests.services.backup.bucket.logs import Log, corrupt, put_backup
 
 KEY = EncryptionKey(bytes(32))

@@ -12,7 +12,7 @@ from mosaik.cli import main
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.storage import LogIdentity
 from tests.planting import skips
-from tests.replica.snapshots.harness import QUICK, force_new_cluster, running
+from tests.replica.snapshots.sole_voter import QUICK, force_new_cluster, running
 from tests.services.operations.post_office import (
     PASSWORD,
     RUNS,

@@ -20,7 +20,7 @@ from mosaik.replica.identity.config import GroupConfig
 from mosaik.storage import LogIdentity
 from mosaik.testing import read_log
 from mosaik.transport.identity import Identity
-from tests.replica.snapshots.harness import ONE, VALUE
+from tests.replica.snapshots.sole_voter import ONE, VALUE
 from tests.support.fakes import KEY, fast
 from tests.support.members import AnyGroup, Members, Settings
 

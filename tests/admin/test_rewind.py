@@ -20,7 +20,7 @@ from mosaik.services.server.operations import Revoke
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.admin.logs import entries_of
 from tests.admin.notes import Notes
-from tests.replica.snapshots.harness import ONE, QUICK, VALUE, fill, running
+from tests.replica.snapshots.sole_voter import ONE, QUICK, VALUE, fill, running
 from tests.support.fakes import KEY
 from tests.support.members import AnyGroup, Members
 from tests.support.probes import applier_of, replica_of

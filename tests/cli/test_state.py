@@ -13,7 +13,7 @@ import pytest
 from mosaik import EncryptionKey, Machine, command
 from mosaik.cli import main
 from tests.cli.project import EMBEDDED
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import KEY
 from tests.support.members import Members
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from mosaik.state import StateReader
 from tests.monitoring.endpoint import Vault
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 
 
 async def test_sizes_follow_writes_and_are_the_same_after_a_restore(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.groups.upgrades.releases import backfill, release
 from tests.monitoring.endpoint import ALONE, MONITORED, WAITING, Vault, new_group_on
-from tests.replica.snapshots.harness import QUICK
+from tests.replica.snapshots.sole_voter import QUICK
 from tests.services.operations.post_office import Office
 from tests.support.members import Members, Settings
 

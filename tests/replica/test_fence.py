@@ -21,7 +21,7 @@ from mosaik.replica.snapshots import digests
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backup.checked import check_backup
 from tests.etcd.support import Failed, connect, etcd_address, form_voters, with_front
-from tests.replica.snapshots.harness import ONE, VALUE, files
+from tests.replica.snapshots.sole_voter import ONE, VALUE, files
 from tests.support.fakes import KEY, fast
 from tests.support.members import AnyGroup, Member, Members, Settings
 from tests.support.probes import driver_of, replica_of, requests_of

@@ -21,7 +21,7 @@ from mosaik.storage.framework import file_guard
 from mosaik.storage.framework.format.watermark import Watermark
 from mosaik.storage.framework.open import StoreLock
 from mosaik.storage.framework.store import EngineStore
-from tests.replica.snapshots.harness import ONE, VALUE, FlakyStore, corrupt, fail, files, running
+from tests.replica.snapshots.sole_voter import ONE, VALUE, FlakyStore, corrupt, fail, files, running
 from tests.storage.stores import encrypted_stores, require
 from tests.storage.support import PEER, entries, identity
 from tests.support.members import AnyGroup

@@ -20,7 +20,16 @@ from mosaik.replica.snapshots import restore
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.tickets.validator import validate_ticket
-from tests.replica.snapshots.harness import ONE, VALUE, Probe, corrupt, fail, files, fill, running
+from tests.replica.snapshots.sole_voter import (
+    ONE,
+    VALUE,
+    Probe,
+    corrupt,
+    fail,
+    files,
+    fill,
+    running,
+)
 from tests.replica.snapshots.transfers import (
     count_and_prune,
     form_heavy,

@@ -10,7 +10,7 @@ import pytest
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.backup import file as backup_file
 from mosaik.storage.snapshots import file, stalls
-from tests.replica.snapshots.harness import ONE, FlakyStore, Gate, Probe, running
+from tests.replica.snapshots.sole_voter import ONE, FlakyStore, Gate, Probe, running
 
 
 @pytest.mark.slow_variants

@@ -15,7 +15,7 @@ from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state import StateReader
 from mosaik.state.text import to_json
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 
 
 class Mode(Enum):

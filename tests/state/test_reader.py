@@ -20,7 +20,7 @@ from mosaik.errors import ConfigError, CorruptEntry, GroupMismatch, NotRetained,
 from mosaik.machines import KeyValue
 from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 

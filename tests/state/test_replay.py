@@ -22,7 +22,7 @@ from mosaik.state import EnumMember, NoValue, Record, StateReader, changes
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay
 from tests.planting import edits, returns
-from tests.replica.snapshots.harness import force_new_cluster, running
+from tests.replica.snapshots.sole_voter import force_new_cluster, running
 
 Rows = list[tuple[Any, Any]]
 Seen = dict[int, dict[str, Rows]]

@@ -12,7 +12,7 @@ from mosaik import BatchRejected, ConfigError, Machine, Rejected, command, query
 from mosaik.admin.rebind import rebind_store
 from mosaik.cli import main
 from mosaik.machines import ApplyContext, Counter
-from tests.replica.snapshots.harness import force_new_cluster, running
+from tests.replica.snapshots.sole_voter import force_new_cluster, running
 from tests.support.probes import peer_of, replica_of
 
 

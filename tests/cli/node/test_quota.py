@@ -17,7 +17,7 @@ from mosaik.machines.key_value import Item, KeyValueRejected, imports
 from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.store import Store
 from mosaik.testing import Cluster
-from tests.machines.key_value_calls import apply, restored
+from tests.machines.key_value.calls import apply, restored
 from tests.planting import Change, edits
 from tests.platforms import needs_linux
 from tests.support.fakes import fast

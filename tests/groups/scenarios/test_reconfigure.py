@@ -10,7 +10,7 @@ import pytest
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, QueryOffline, StorageMismatch
 from mosaik.groups import Group
 from mosaik.replica.bonds.connection import _Timing
-from tests.replica.snapshots.harness import ONE, VALUE
+from tests.replica.snapshots.sole_voter import ONE, VALUE
 from tests.support.fakes import fast
 from tests.support.members import Members
 from tests.support.probes import bonds_of, replica_of, view_of

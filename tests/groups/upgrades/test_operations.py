@@ -18,7 +18,7 @@ from tests.groups.upgrades.additions import NOTED, OLD, STORE_NOTE
 from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import CONSENSUS, V1, start_error
-from tests.replica.snapshots.harness import force_new_cluster, running
+from tests.replica.snapshots.sole_voter import force_new_cluster, running
 from tests.support.members import Member, Members
 from tests.support.probes import (
     applier_of,

@@ -24,7 +24,7 @@ from mosaik import (
 from mosaik.coordination import watch
 from mosaik.machines import ApplyContext, Counter
 from mosaik.testing import Cluster, assert_replicas_agree
-from tests.replica.snapshots.harness import ALONE, running
+from tests.replica.snapshots.sole_voter import ALONE, running
 from tests.replica.troubles import problems_of
 from tests.support.members import DISKLESS, Members, Settings
 from tests.support.probes import counters_of, machine_host_of

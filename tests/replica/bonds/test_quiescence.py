@@ -65,7 +65,7 @@ def has_leader(voters: list[Member]) -> bool:
 
 FAILURES: dict[str, Callable[[World, Member], object]] = {
     "crash": lambda world, leader: leader.node.crash(),
-    "partition": lambda world, leader: members.world.hub.isolate(leader.peer),
+    "partition": lambda world, leader: world.hub.isolate(leader.peer),
     "store": lambda world, leader: fail_store(leader),
     "end": lambda world, leader: replica_of(leader.group).request_stop(),
 }
@@ -100,7 +100,7 @@ async def test_failure_of_quiescent_leader_causes_election(
     members: Members, voters: list[Member], failure: str
 ) -> None:
     leader, *followers = voters
-    FAILURES[failure](world, leader)
+    FAILURES[failure](members.world, leader)
     await until(lambda: has_leader(followers) and not leader.group.is_leader, 20)
     if failure == "crash":
         await quiescent(followers)  # A dead member does not keep the others awake.
@@ -134,7 +134,7 @@ async def test_planted_bug_without_wake_up_leaves_group_without_leader(
     await quiescent(voters)
     leader, *followers = sorted(voters, key=lambda each: not each.group.is_leader)
     monkeypatch.setattr(owner, method, do_nothing)
-    FAILURES[failure](world, leader)
+    FAILURES[failure](members.world, leader)
     await leave_time(3 * CONFIG.election_timeout)
     assert not has_leader(followers)
 

@@ -14,7 +14,7 @@ from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.key_value import Put, Transaction
 from mosaik.replica.snapshots import digests
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.replica.snapshots.harness import ONE
+from tests.replica.snapshots.sole_voter import ONE
 from tests.support.fakes import fast
 from tests.support.members import AnyGroup, AnyMachine, Members
 from tests.support.probes import applier_of, snapshots_of

@@ -15,7 +15,7 @@ from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.storage import Change
 from mosaik.storage.backends.free_space import segment_bytes
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
-from tests.replica.snapshots.harness import files, pruned_index, running
+from tests.replica.snapshots.sole_voter import files, pruned_index, running
 from tests.support.fakes import fast
 from tests.support.members import AnyGroup, Members
 from tests.waiting import until

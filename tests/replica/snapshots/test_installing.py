@@ -22,7 +22,7 @@ from mosaik.replica.snapshots.contents import Capture
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.replica.scripted import Runtime, ScriptedCore, increments
-from tests.replica.snapshots.harness import ONE, QUICK, VALUE, Gate, Probe
+from tests.replica.snapshots.sole_voter import ONE, QUICK, VALUE, Gate, Probe
 from tests.waiting import until
 
 

@@ -20,7 +20,7 @@ from mosaik.replica.log import repair_fetch
 from mosaik.replica.snapshots import contents, restore, transfer
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.replica.log.sites import join_on_disk, stop_with_stores
-from tests.replica.snapshots.harness import ONE, VALUE, corrupt, files
+from tests.replica.snapshots.sole_voter import ONE, VALUE, corrupt, files
 from tests.replica.snapshots.transfers import (
     Tap,
     add_heavy,

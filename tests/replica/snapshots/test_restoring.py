@@ -18,7 +18,7 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.replica.snapshots import contents
 from mosaik.storage.snapshots import archive
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.replica.snapshots.harness import (
+from tests.replica.snapshots.sole_voter import (
     ONE,
     VALUE,
     Gate,

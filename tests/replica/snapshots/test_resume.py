@@ -17,7 +17,7 @@ from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.replica.log import open as opening
 from mosaik.replica.sessions.session_table import CachedResult, Session, SessionTable
 from tests.replica.snapshots.durable_counter import Durable
-from tests.replica.snapshots.harness import (
+from tests.replica.snapshots.sole_voter import (
     ONE,
     VALUE,
     corrupt,

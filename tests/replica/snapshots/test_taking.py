@@ -20,7 +20,7 @@ from mosaik.replica.snapshots import manager
 from mosaik.storage import open_storage
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.replica.snapshots.harness import (
+from tests.replica.snapshots.sole_voter import (
     ALONE,
     ONE,
     QUICK,

@@ -15,7 +15,7 @@ from mosaik.consensus import Input, Received
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.replica.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
 from mosaik.replica.snapshots import download, inventory
-from tests.replica.snapshots.harness import ONE, FlakyStore, corrupt, fail, files
+from tests.replica.snapshots.sole_voter import ONE, FlakyStore, corrupt, fail, files
 from tests.replica.snapshots.transfers import (
     BALLAST,
     Tap,

@@ -11,7 +11,7 @@ import pytest
 from mosaik import Machine, command, query
 from mosaik.coordination import watch
 from mosaik.errors import CommandFailed
-from tests.replica.snapshots.harness import ALONE
+from tests.replica.snapshots.sole_voter import ALONE
 from tests.state_machine.values.everyday import Stock
 from tests.support.members import Members
 

@@ -10,7 +10,7 @@ from mosaik.machines import Counter
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import SnapshotMessage
 from mosaik.replica.snapshots.transfer import SnapshotTransfers
-from tests.replica.snapshots.harness import ONE, VALUE, FlakyStore
+from tests.replica.snapshots.sole_voter import ONE, VALUE, FlakyStore
 from tests.support.members import Member, Members
 from tests.support.probes import replica_of, view_of
 from tests.waiting import until

@@ -17,7 +17,7 @@ from mosaik.services.backup import online as online_backup
 from mosaik.services.backup.online import stream_group
 from mosaik.storage.backup.checked import check_backup
 from tests.replica.log.store_faults import Fault
-from tests.replica.snapshots import harness
+from tests.replica.snapshots import sole_voter
 from tests.support.members import DISKLESS, AnyGroup, Members
 from tests.support.probes import replica_of, snapshots_of, view_of
 from tests.waiting import until
@@ -97,16 +97,16 @@ async def test_backup_fails_on_leader_without_commit_in_its_term(
 
 async def advance(group: AnyGroup, snapshots: int) -> None:
     for _ in range(snapshots):
-        await group.execute_many([harness.ONE] * 10)
+        await group.execute_many([sole_voter.ONE] * 10)
         await group.snapshot()
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("earlier", [0, 1], ids=["no snapshot", "snapshot"])
 async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier: int) -> None:
-    async with harness.running(tmp_path / "node", keep=1) as group:
+    async with sole_voter.running(tmp_path / "node", keep=1) as group:
         await advance(group, earlier)
-        last = await group.execute(harness.ONE)
+        last = await group.execute(sole_voter.ONE)
         stream = stream_group(replica_of(group))
         first = await anext(stream)
         await advance(group, 3)
@@ -114,8 +114,8 @@ async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier:
         (header,) = check_backup(tmp_path / "backup").logs
         assert (header.last_id.index, header.snapshot is not None) == (last, bool(earlier))
         await advance(group, 1)
-        assert await harness.pruned_index(group) > last, "the backup has released the log"
-        assert len(harness.files(tmp_path / "node")) == 1
+        assert await sole_voter.pruned_index(group) > last, "the backup has released the log"
+        assert len(sole_voter.files(tmp_path / "node")) == 1
 
 
 @pytest.mark.slow
@@ -123,9 +123,9 @@ async def test_backup_starts_at_snapshot_that_is_being_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The prune that comes with that snapshot was decided before the backup could hold it back."""
-    async with harness.running(tmp_path / "node", keep=1) as group:
+    async with sole_voter.running(tmp_path / "node", keep=1) as group:
         await advance(group, 1)
-        last = await group.execute(harness.ONE)
+        last = await group.execute(sole_voter.ONE)
         held: asyncio.Queue[Compact] = asyncio.Queue()
         with monkeypatch.context() as patch:
             patch.setattr(snapshots_of(group), "_submit", held.put_nowait)
@@ -145,8 +145,8 @@ async def test_backup_fails_when_it_holds_back_too_much_log(
 ) -> None:
     monkeypatch.setattr(inventory, "MIN_HELD_BYTES", 0)
     monkeypatch.setattr(inventory, "_HELD_INTERVALS", 0)
-    async with harness.running(tmp_path / "node", keep=1) as group:
-        await group.execute(harness.ONE)
+    async with sole_voter.running(tmp_path / "node", keep=1) as group:
+        await group.execute(sole_voter.ONE)
         stream = stream_group(replica_of(group))
         await anext(stream)
         await advance(group, 3)
@@ -158,9 +158,9 @@ async def test_backup_fails_when_it_holds_back_too_much_log(
 async def test_backup_fails_on_corrupt_snapshot_and_succeeds_after_replacement(
     tmp_path: Path,
 ) -> None:
-    async with harness.running(tmp_path / "node", keep=1) as group:
+    async with sole_voter.running(tmp_path / "node", keep=1) as group:
         await advance(group, 1)
-        harness.corrupt(*harness.files(tmp_path / "node"))
+        sole_voter.corrupt(*sole_voter.files(tmp_path / "node"))
         with pytest.raises(InvalidSnapshot):
             await group.backup(tmp_path / "backup")
         assert not [*tmp_path.glob("backup*")]

@@ -20,7 +20,7 @@ from mosaik.services.server import operations
 from mosaik.testing import Cluster, MachineHarness
 from tests.groups.upgrades.support import CONSENSUS, on_sqlite
 from tests.monitoring.metrics import registry_of
-from tests.replica.snapshots.harness import QUICK
+from tests.replica.snapshots.sole_voter import QUICK
 from tests.services.operations.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
 from tests.services.operations.task_status import counts, messages, post
 from tests.support.fakes import KEY

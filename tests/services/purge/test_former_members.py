@@ -21,7 +21,7 @@ from mosaik.services.purge.member import Purger, purger_of
 from mosaik.services.purge.progress import report_purge
 from tests.planting import edits, skips
 from tests.replica.snapshots.durable_counter import Durable
-from tests.replica.snapshots.harness import ONE as INCREMENT
+from tests.replica.snapshots.sole_voter import ONE as INCREMENT
 from tests.services.purge.backends import ONE_VOTER, on, start_with_learner, store_and_delete
 from tests.services.purge.people import MARK, holders
 from tests.support.members import Members, Settings

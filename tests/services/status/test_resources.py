@@ -20,7 +20,7 @@ from mosaik.services.leadership import _is_ready
 from mosaik.services.status import resources
 from mosaik.services.status.build import describe_to_peer
 from tests.monitoring.endpoint import Vault
-from tests.replica.snapshots.harness import QUICK, running
+from tests.replica.snapshots.sole_voter import QUICK, running
 from tests.services.status.reports import STABLE, codes, report_with
 from tests.support.members import AnyGroup, Members, Settings
 from tests.support.probes import replica_of

@@ -12,7 +12,7 @@ from mosaik.state_machine.protocol import holds
 from mosaik.state_machine.protocol.events import EventHistory, EventRequest, size_of
 from mosaik.state_machine.protocol.holds import Holds, Scope
 from mosaik.state_machine.protocol.keys import text_sort_key
-from tests.machines.key_value_calls import KEYS, apply, query, refusal, restored
+from tests.machines.key_value.calls import KEYS, apply, query, refusal, restored
 
 A, B = Scope("a", "b"), Scope("b", "c")
 

@@ -12,7 +12,7 @@ from mosaik import CommandFailed, Consistency, Machine, command, query
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get
 from mosaik.testing import MachineHarness
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 
 UNIT = ContextVar("unit", default="kg")
 

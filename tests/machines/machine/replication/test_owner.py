@@ -10,7 +10,7 @@ import pytest
 from mosaik import Machine, command
 from mosaik.machines.machine.replication.leader import owner, tip
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
-from tests.replica.snapshots.harness import running
+from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import FakeStore
 
 

@@ -14,7 +14,7 @@ import pytest
 from mosaik.errors import StorageError, StorageUnavailable
 from mosaik.storage import Change, open_storage, skip_mosaik_tables
 from tests.docs.pages import DOCS, files
-from tests.replica.snapshots.harness import ONE, running
+from tests.replica.snapshots.sole_voter import ONE, running
 from tests.storage.support import PEER, entries, identity
 
 pytest.importorskip("alembic")

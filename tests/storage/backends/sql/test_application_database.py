@@ -18,7 +18,7 @@ from mosaik.storage import Store, open_storage
 from mosaik.storage.server_url import engine_url
 from mosaik.testing import free_ports
 from tests.etcd.certificates import Authority
-from tests.replica.snapshots.harness import ONE, running
+from tests.replica.snapshots.sole_voter import ONE, running
 from tests.storage.support import PEER, entries, identity
 
 pytest.importorskip("sqlalchemy")

@@ -12,7 +12,7 @@ from mosaik.replica import lifecycle
 from mosaik.storage import open_storage
 from mosaik.storage.framework import pool
 from mosaik.testing import free_ports
-from tests.replica.snapshots.harness import ONE, running
+from tests.replica.snapshots.sole_voter import ONE, running
 from tests.replica.troubles import until_retried
 from tests.storage.support import PEER
 

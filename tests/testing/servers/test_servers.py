@@ -17,7 +17,7 @@ from mosaik.testing import ContainerServer, free_ports, postgres_server
 from mosaik.testing.servers import postgres
 from mosaik.testing.storage import BackendInContainer, RuleOutcome
 from tests.docs.pages import DOCS, files
-from tests.testing.fake_docker import fake_docker
+from tests.testing.servers.fake_docker import fake_docker
 from tests.testing.storage.running import run
 
 __all__ = ["fake_docker"]

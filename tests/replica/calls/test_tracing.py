@@ -21,8 +21,8 @@ from mosaik.machines.machine.replication.leader.tracing import MAX_DEPTH
 from mosaik.replica.calls import tracing
 from mosaik.replica.calls.tracing import TraceTable, offers_codec
 from mosaik.testing import Cluster, ClusterNode
-from tests.groups.tracing.shop import EXPORTER, Row, Shop, finished, new_provider, paths, span
 from tests.groups.upgrades.support import on_sqlite
+from tests.replica.calls.traced_shop import EXPORTER, Row, Shop, finished, new_provider, paths, span
 from tests.support.members import Member, Members
 from tests.waiting import leave_time, until
 

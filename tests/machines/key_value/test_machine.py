@@ -31,7 +31,7 @@ from mosaik.machines.key_value import (
 from mosaik.machines.key_value.requests import Checkpoint, Withdraw
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.state_machine.protocol.events import EventHistory, EventRequest
-from tests.machines.key_value_calls import apply, query
+from tests.machines.key_value.calls import apply, query
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])
 VALUES = st.sampled_from([b"", b"x"])
