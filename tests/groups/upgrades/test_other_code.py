@@ -30,7 +30,7 @@ from mosaik.state_machine.values.stream import pack
 from tests.groups.upgrades.releases import attribute, field, release
 from tests.planting import Change, Patches, edits, returns
 from tests.support.fakes import KEY
-from tests.support.members import Member, Members
+from tests.support.members import Member, Members, Settings
 from tests.support.probes import applier_of
 
 COMMANDS = """\
@@ -82,7 +82,7 @@ async def deploy(shop: Any, *members: Member) -> None:
 @pytest.fixture
 def members(members: Members) -> Members:
     """Members with a data directory and the default snapshot policy."""
-    members.defaults = {}
+    members.defaults = Settings()
     return members
 
 

@@ -28,7 +28,7 @@ from mosaik.errors import (
 from mosaik.schema.spec import contents_of, with_contents
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import MANUAL_UPGRADE, start_error
-from tests.support.members import SERVING, Members
+from tests.support.members import SERVING, Members, Settings
 
 EVERYTHING = ("command", "field", "attribute")
 
@@ -162,7 +162,7 @@ async def test_code_that_is_deleted_too_early_is_refused(
 
 @pytest.mark.parametrize("code", [MARKED, CLEAN], ids=["marked", "clean"])
 async def test_old_client_loses_only_the_retired_command(code: Any, members: Members) -> None:
-    members.defaults = {}
+    members.defaults = Settings()
     member = await members.start(SERVING, machine=code)
     async with member.client(OLD()) as client:
         calls = [client.execute(it) for it in (OLD.place("1"), OLD.send_fax(), OLD.place("2"))]

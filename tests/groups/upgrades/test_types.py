@@ -21,7 +21,7 @@ from mosaik.state_machine.values.unknown import replace_unknown_literals
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import MANUAL_UPGRADE, start_error
 from tests.machines.machine.returned.shop import RENAMED, fee, shop
-from tests.support.members import SERVING, Members
+from tests.support.members import SERVING, Members, Settings
 
 
 def release(version: int) -> Any:
@@ -87,7 +87,7 @@ async def test_new_member_is_refused_until_its_version_is_in_force(members: Memb
 async def test_old_client_reads_new_members_as_unknown_and_drops_new_fields(
     members: Members,
 ) -> None:
-    members.defaults = {}
+    members.defaults = Settings()
     member = await members.start(SERVING, machine=NEW.Queue)
     async with member.client(OLD.Queue()) as client:
         assert client.machine_version == 2

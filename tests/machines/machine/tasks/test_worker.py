@@ -208,7 +208,7 @@ async def test_retries_are_spread_and_never_earlier_than_asked(members: Members)
 
 async def test_task_can_neither_exit_nor_close_the_group(members: Members) -> None:
     member = await members.start(machine=Office)
-    SCRIPT.bodies.update(close=lambda run: run.stop(), exit=sys.exit, chore=sys.exit)
+    SCRIPT.bodies.update(close=lambda run: run.group.close(), exit=sys.exit, chore=sys.exit)
     await member.group.execute(Office.add_all(["close", "exit", "chore"]))
     await until(lambda: [it.error[:10] for it in tasks_of(member)] == ["SystemExit"] * 2)
     assert await member.group.query(Office.listed()) == []
