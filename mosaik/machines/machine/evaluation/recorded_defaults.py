@@ -1,10 +1,12 @@
 """Encode defaults for the log (`EncodedDefaults`), and decode them into Python values (`Defaults`).
 
-A pending default may come from a release that was rolled back. If this code declares the same name with
-another type or container, the recorded default belongs to a different attribute or field, and is ignored.
-Such a default is *contradicted*. That is an error only if its usage flag is set. There is one exception: if
-this code's own default violates the type in the same way, as in ``note: str = None``, this code may have
-recorded the default, so it is used.
+A default is *pending* while its attribute or field is not yet part of the schema in force. It may come from a
+release that was rolled back. If this code declares the same name with another type or container, the recorded
+default is *contradicted*: it belongs to a different attribute or field, and is ignored. That is an error only
+if a command has relied on the default, which its usage flag records.
+
+There is one exception. If this code's own default violates the type in the same way, as in
+``note: str = None``, this code may have recorded the default, so it is used.
 """
 
 from contextlib import suppress

@@ -93,7 +93,9 @@ def calling_frame() -> FrameType:
 
 
 class ContainerView:
-    """A container whose elements are rows. It `is_indexed` if a key does not determine its sort key.
+    """A container whose elements are rows.
+
+    It `is_indexed` if its rows are not sorted by key, as in a dict, so that finding a key takes an index.
 
     Code such as `dataclasses.asdict` calls `type(view)(items)`. That returns an instance of `stands_for`.
     """

@@ -7,8 +7,9 @@ the runs of earlier leaders, and to start due tasks. For each run of its own ter
 calls the task's function, and then proposes the outcome until the run has left the rows. Every applied entry
 and every due time wakes it, so nothing polls.
 
-Under a lease, runs go on after this node's term. Nothing wakes the worker of a follower, so it compares those
-runs with the rows after each renewal. If it is cut off, it cancels them before another leader repeats them.
+A *lease* is an expiry time in the rows, before which later leaders leave the runs of a term alone. It lets a
+run go on after this node has stopped leading. Nothing wakes the worker of a follower, so it compares its runs
+with the rows whenever it renews the lease. If it is cut off, it cancels them before a leader repeats them.
 
 A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
 and the status names it. `mosaik.replica.task_drain` has the wait before a stop or a transfer.
@@ -295,10 +296,10 @@ class TaskWorker:
         return ExtendLease(term, round(seconds * 1000))
 
     def _delayed_leases(self, store: TaskStore, term: int) -> list[int]:
-        """Return the earlier terms whose leases this leader extends before it ends the runs that have none.
+        """Return the earlier terms whose leases a new leader extends, so that `_adopt` spares their runs.
 
-        These are the terms of its own leased runs. While a connected member purges its files, they are all
-        terms with a lease, because that member cannot renew one.
+        Normally these are the terms of the leased runs on this node. A member cannot renew its lease while it
+        purges its files. So while a connected member does that, every earlier term's lease is extended.
         """
         port, holder = self._port, self._applier.sessions.purge.holder
         if holder is not None and port.bonds.contains_peer(holder.peer):
