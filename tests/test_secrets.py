@@ -33,7 +33,7 @@ from mosaik.machines import register_type
 from mosaik.state import StateReader
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error, server_sent_events
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import Members
 
@@ -259,7 +259,7 @@ async def test_no_output_shows_a_secret_from_any_kind_of_place(
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setitem(sys.modules, "bank", sys.modules[__name__])
     KEY.write_file("group.key")
-    member = await members.add(EMBEDDED, directory=Path("node"))
+    member = await members.add(OVER_TLS, directory=Path("node"))
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "bank:Bank"\n'
@@ -352,7 +352,7 @@ async def test_release_that_excludes_a_field_hides_it_in_the_stored_rows(
 ) -> None:
     rows: list[Any] = []
     for key, machine in enumerate([release(exclude=False), release(exclude=True)]):
-        member = await members.add(EMBEDDED, directory=tmp_path / "node")
+        member = await members.add(OVER_TLS, directory=tmp_path / "node")
         group = await member.start(machine=machine, storage="sqlite")
         await group.execute(machine.add(key, b"d"))
         await group.backup(tmp_path / f"{key}")

@@ -16,11 +16,9 @@ import pytest
 from mosaik import ConsensusConfig
 from mosaik.cli import main
 from mosaik.errors import GroupMismatch, GroupTerminated
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, AnyGroup, Members, Settings
-
-#: A sole voter that the command line can dial.
-EMBEDDED = SERVING | Settings(memory_links=False)
+from tests.support.members import AnyGroup, Members
 
 FIRST = """
 from dataclasses import dataclass, field
@@ -91,7 +89,7 @@ class Project:
         self, storage: str = "sqlite", *, auto_upgrade: bool = True
     ) -> AsyncGenerator[AnyGroup]:
         consensus = ConsensusConfig(bootstrap_delay=0.01, auto_upgrade=auto_upgrade)
-        async with asyncio.timeout(60), Members(Path(), EMBEDDED) as members:
+        async with asyncio.timeout(60), Members(Path(), OVER_TLS) as members:
             member = await members.add(directory=Path("data"), storage=storage, consensus=consensus)
             Path("mosaik.toml").write_text(
                 f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'

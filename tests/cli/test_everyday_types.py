@@ -13,7 +13,7 @@ import pytest
 
 from mosaik import Machine, Rejected, command
 from mosaik.cli import main
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import Members
 
@@ -77,7 +77,7 @@ async def test_commands_read_and_show_values_as_text_and_never_a_secret(
         "more": "kept",
     }
     shown = hook | {"token": "**********"}
-    member = await members.add(EMBEDDED, directory=Path("node"))
+    member = await members.add(OVER_TLS, directory=Path("node"))
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "hooks:Hooks"\n'

@@ -12,7 +12,7 @@ import pytest
 
 from mosaik import EncryptionKey, Machine, command
 from mosaik.cli import main
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import KEY
 from tests.support.members import Members
@@ -57,7 +57,7 @@ async def test_state_reads_an_encrypted_group_and_its_backup_only_with_the_key(
     secret = EncryptionKey.generate()
     secret.write_file("data.key")
     network = {"name": "app", "encryption_key": secret}
-    member = await members.add(EMBEDDED, network=network, directory=Path("node"))
+    member = await members.add(OVER_TLS, network=network, directory=Path("node"))
     group = await member.start(machine=Seats, storage="sqlite")
     await group.execute(Seats.sell("A1", "ann"))
     sold = (await group.snapshot()).index

@@ -50,11 +50,11 @@ from mosaik.storage.backup.checked import check_backup
 from mosaik.transport import CloseReason, Link
 from tests.client.credentials import OPS, OTHER, READER, WEB, revoke, settled
 from tests.client.raw_links import ask, close_code, frame, is_denial, raw_link, receive
-from tests.client.settings import STABLE, serving_with
+from tests.client.settings import serving_with
 from tests.replica.bonds.dated_tickets import DatedValidator
 from tests.services.operations.post_office import Office
 from tests.support.fakes import KEY
-from tests.support.members import SERVING, Member, Members, Settings
+from tests.support.members import SERVING, STABLE, Member, Members, Settings
 from tests.support.probes import applier_of, machine_host_of, replica_of, requests_of
 from tests.waiting import until
 

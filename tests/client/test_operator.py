@@ -37,11 +37,11 @@ from mosaik.services.server import acceptor, operations
 from mosaik.services.server import operator_protocol as wire
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.contract import CloseReason, Link
-from tests.client.settings import STABLE, serving_with
+from tests.client.settings import serving_with
 from tests.replica.bonds.dated_tickets import CLASS, DatedValidator
 from tests.services.status.reports import codes, report_with
 from tests.support.fakes import FakeStore, fast
-from tests.support.members import DISKLESS, SERVING, Member, Members, Settings
+from tests.support.members import DISKLESS, SERVING, STABLE, Member, Members, Settings
 from tests.support.probes import mesh_of, replica_of
 from tests.waiting import until
 

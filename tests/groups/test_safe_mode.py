@@ -58,9 +58,8 @@ def members(members: Members, tmp_path: Path) -> Members:
 
 
 async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(members: Members) -> None:
-    group = (await members.form(3, machine=Bell, consensus=CONSENSUS | {"safe_mode": True}))[
-        1
-    ].group
+    _, follower, _ = await members.form(3, machine=Bell, consensus=CONSENSUS | {"safe_mode": True})
+    group = follower.group
     await group.execute_many([Bell.arm(key) for key in "abc"])
     await asyncio.sleep(1)
     assert "safe_mode" in codes(await group.inspect())

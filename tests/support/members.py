@@ -64,6 +64,8 @@ class Settings(TypedDict, total=False):
 
 #: The cheapest members: no files, stores with hooks for faults, and elections within 0.3 s.
 DISKLESS: Final = Settings(storage=FakeStore, directory=None, consensus=FAST)
+#: Diskless voters that hold no election unless a test causes one, even on a loaded machine.
+STABLE: Final = DISKLESS | Settings(consensus=fast(election_timeout=1.0, max_missed_heartbeats=200))
 #: A sole voter for clients to call: a real network in memory, with the library's default timeouts.
 SERVING: Final = Settings(
     network={"name": "app"},
@@ -124,7 +126,7 @@ class Member:
 
     async def open(self, *presets: Settings, **changes: Unpack[Settings]) -> None:
         """Start the node unless it runs. Do not join the group."""
-        self.settings.update(_merged(*presets, changes))
+        self._change(_merged(*presets, changes))
         if "host" in self.settings:
             self.host = self.settings["host"]
         elif "network" not in self.settings:
@@ -136,7 +138,7 @@ class Member:
     def join(self, *presets: Settings, **changes: Unpack[Settings]) -> AnyGroup:
         """Join the group on the running node, without waiting for it."""
         settings = self.settings
-        settings.update(_merged(*presets, changes))
+        self._change(_merged(*presets, changes))
         machine = settings.get("machine", Counter)
         self.machine = machine if isinstance(machine, StateMachine) else machine()
         storage = settings.get("storage", "sqlite")
@@ -176,6 +178,14 @@ class Member:
     def operator(self, **options: Any) -> Operator:
         """Return an operator that dials this member first. The caller opens and closes it."""
         return Operator(self._network_name(), **self._dial_options() | options)
+
+    def _change(self, changes: Settings) -> None:
+        """Refuse a change that a running node would ignore, or the test would check the wrong set-up."""
+        if hasattr(self, "host") and ("host" in self.settings or self._open_network is not None):
+            for name in ("directory", "network", "memory_links"):
+                if name in changes and changes.get(name) != self.settings.get(name):
+                    raise ValueError(f"this member's node is running, so it would ignore `{name}`")
+        self.settings.update(changes)
 
     async def _start_fake_node(self) -> FakeNode:
         node = await self._members.world.node()

@@ -20,7 +20,7 @@ import pytest
 
 from mosaik import Machine, PeerId, Rejected, command, query
 from mosaik.cli import main
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import Members
 
@@ -101,7 +101,7 @@ async def run(
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setitem(sys.modules, "shop", sys.modules[__name__])
     KEY.write_file("shop.key")
-    member = await members.add(EMBEDDED)
+    member = await members.add(OVER_TLS)
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[groups.shop]\nkey_file = "shop.key"\nmachine = "shop:Shop"\n'

@@ -25,7 +25,7 @@ from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Acquire
 from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import AnyGroup, Members
 from tests.tickets.steps import requiring
@@ -61,7 +61,7 @@ async def shell(
 ) -> Shell:
     monkeypatch.chdir(tmp_path)
     KEY.write_file("group.key")
-    member = await members.add(EMBEDDED)
+    member = await members.add(OVER_TLS)
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "not_installed_here:Machine"\n'
@@ -223,7 +223,7 @@ async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(
     issuer.write_file("issuer.key")
     key.write_file("guarded.key")
     steps = requiring(Jwt.key_set("issuer", issuer.verifying_key()))
-    await members.start(EMBEDDED, host=shell.network, key=key, steps=steps)
+    await members.start(OVER_TLS, host=shell.network, key=key, steps=steps)
     assert "Present a ticket" in await shell.run("status --key-file guarded.key", 4)
     peer = (await shell.run("key generate --kind identity me.key")).split()[-1]
     ticket = await shell.run(f"ticket issue --key issuer.key --peer {peer} --expires-in 1h")

@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.cli import main
 from mosaik.machines import KeyValue
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import Members
 
@@ -53,7 +53,7 @@ async def test_issued_credential_works_until_it_is_revoked(
     monkeypatch.chdir(tmp_path)
     assert "--key-file" in await run("key issue web --role write --output web.key", 2)
     KEY.write_file("group.key")
-    member = await members.add(EMBEDDED)
+    member = await members.add(OVER_TLS)
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nbootstrap = ["{member.addresses[0]}"]\n'
         '[group]\nkey_file = "group.key"\n'

@@ -19,7 +19,7 @@ import pytest
 from mosaik.cli import main
 from mosaik.coordination import KV, Lock
 from mosaik.machines import KeyValue
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import AnyGroup, Members
 from tests.waiting import until
@@ -39,7 +39,7 @@ STUBBORN = (
 async def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members) -> AnyGroup:
     """Run a member, and name it in the environment."""
     KEY.write_file(tmp_path / "group.key")
-    member = await members.add(EMBEDDED)
+    member = await members.add(OVER_TLS)
     monkeypatch.setenv("MOSAIK_NETWORK__NAME", "app")
     monkeypatch.setenv("MOSAIK_NETWORK__BOOTSTRAP", member.addresses[0])
     monkeypatch.setenv("MOSAIK_GROUP__KEY_FILE", str(tmp_path / "group.key"))

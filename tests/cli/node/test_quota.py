@@ -20,8 +20,7 @@ from mosaik.testing import Cluster
 from tests.machines.key_value.calls import apply, restored
 from tests.planting import Change, edits
 from tests.platforms import needs_linux
-from tests.support.fakes import fast
-from tests.support.members import DISKLESS, AnyGroup, Members, Settings
+from tests.support.members import STABLE, AnyGroup, Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -136,8 +135,8 @@ class Keepers:
 
 @pytest.fixture
 async def keepers(monkeypatch: pytest.MonkeyPatch, members: Members) -> AsyncIterator[Keepers]:
-    config = fast(bootstrap_expect=3, election_timeout=1.0, max_missed_heartbeats=200)
-    members.defaults.update(DISKLESS | Settings(machine=KeyValue, consensus=config))
+    members.voters = 3
+    members.defaults.update(STABLE | Settings(machine=KeyValue))
     keepers = Keepers(members)
     monkeypatch.setattr(quota, "_INTERVAL", 0.02)
     monkeypatch.setattr(quota, "_INTERVAL_PER_STORE", 0)

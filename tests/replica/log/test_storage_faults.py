@@ -37,6 +37,7 @@ from mosaik.replica.requests import queue
 from mosaik.storage import LogIdentity
 from mosaik.storage.backends.memory.store import InMemoryLogStore
 from mosaik.storage.framework.state import LogSlot
+from tests.groups.counters import all_online
 from tests.replica.log.store_faults import Fault
 from tests.support.fakes import FakeStore, fast
 from tests.support.members import DISKLESS, Members
@@ -48,10 +49,6 @@ from tests.waiting import until
 def members(members: Members) -> Members:
     members.defaults.update(DISKLESS)
     return members
-
-
-async def all_online(members: Members) -> None:
-    await asyncio.gather(*(group.when().online() for group in members.groups))
 
 
 async def test_leader_reopens_store_after_failed_write_and_keeps_bonds(members: Members) -> None:

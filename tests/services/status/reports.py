@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
 
 from mosaik.groups import GroupReport
 from mosaik.machines import ApplyContext, Counter
-from tests.support.fakes import fast
-from tests.support.members import DISKLESS, AnyGroup, Settings
+from tests.support.members import AnyGroup
 
 SECRET = "hunter2"
-#: Voters whose leader is stable on a loaded machine.
-STABLE: Final = DISKLESS | Settings(consensus=fast(election_timeout=1.0, max_missed_heartbeats=200))
 
 
 async def report_with(group: AnyGroup, holds: Callable[[GroupReport], object]) -> GroupReport:

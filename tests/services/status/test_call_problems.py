@@ -20,8 +20,7 @@ from mosaik.services.leadership import _is_ready
 from mosaik.services.status.build import describe_to_peer
 from mosaik.state_machine.protocol.call_health import REPORT_SECONDS
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.services.status.reports import STABLE
-from tests.support.members import SERVING, AnyGroup, Members, Settings
+from tests.support.members import SERVING, STABLE, AnyGroup, Members, Settings
 from tests.support.probes import counters_of, machine_host_of, port_of, replica_of
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ import pytest
 from mosaik import Machine, Table, backfill, command, errors
 from mosaik._system.limits import count_open_files
 from mosaik.cli.cluster.status import _find_obstacle
-from mosaik.config import ClientsSection, Config
+from mosaik.config import ClientsSection
 from mosaik.coordination import KV
 from mosaik.groups import LimitReport, manager
 from mosaik.machines import Counter
@@ -23,10 +23,11 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
+from tests.client.settings import serving_with
 from tests.etcd.support import connect, etcd_address, with_front
 from tests.groups.upgrades.support import on_sqlite
 from tests.monitoring.metrics import registry_of
-from tests.support.members import SERVING, AnyGroup, Members, Settings
+from tests.support.members import SERVING, AnyGroup, Members
 from tests.support.probes import applier_of, replica_of, report_of
 from tests.waiting import until
 
@@ -58,10 +59,6 @@ class Reminders(Machine, name="reminders", version=3):
     @backfill(over="notes")
     def check(self, key: int, row: str) -> None:
         raise ValueError(key, row)
-
-
-def serving_within(clients: ClientsSection) -> Settings:
-    return SERVING | Settings(network={"config": Config(clients=clients)})
 
 
 def usage(group: AnyGroup, name: str) -> tuple[int, int]:
@@ -124,7 +121,7 @@ async def test_status_warns_of_clients_and_counts_those_of_one_identity(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shared = SecretKey.generate()
-    member = await members.start(serving_within(ClientsSection(max_clients=5)))
+    member = await members.start(serving_with(ClientsSection(max_clients=5)))
     async with AsyncExitStack() as stack:
         for identity in (shared, shared, None, None):
             assert not warned(member.group)
@@ -137,12 +134,12 @@ async def test_status_warns_of_clients_and_counts_those_of_one_identity(
 
 
 async def test_node_that_serves_no_clients_has_no_warning(members: Members) -> None:
-    member = await members.start(serving_within(ClientsSection(max_clients=0)))
+    member = await members.start(serving_with(ClientsSection(max_clients=0)))
     assert not warned(member.group)
 
 
 async def test_status_warns_of_the_watches_of_one_client(members: Members) -> None:
-    member = await members.start(serving_within(ClientsSection(max_requests=10)), machine=KeyValue)
+    member = await members.start(serving_with(ClientsSection(max_requests=10)), machine=KeyValue)
     async with member.client(KeyValue()) as client:
         kv = KV(client)
         waits = [asyncio.ensure_future(anext(kv.watch(f"a/{n}", since=0))) for n in range(4)]

@@ -21,8 +21,8 @@ from mosaik.services.status import resources
 from mosaik.services.status.build import describe_to_peer
 from tests.monitoring.endpoint import Vault
 from tests.replica.snapshots.sole_voter import QUICK, running
-from tests.services.status.reports import STABLE, codes, report_with
-from tests.support.members import AnyGroup, Members, Settings
+from tests.services.status.reports import codes, report_with
+from tests.support.members import STABLE, AnyGroup, Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import until
 

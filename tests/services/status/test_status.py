@@ -16,9 +16,9 @@ from mosaik.primitives.ids import Digest
 from mosaik.replica import state
 from mosaik.replica.bonds import statuses
 from mosaik.replica.telemetry.activity import MAX_EVENTS, Activity
-from tests.services.status.reports import SECRET, STABLE, Broken, codes, report_with
+from tests.services.status.reports import SECRET, Broken, codes, report_with
 from tests.support.fakes import FakeStore, fast
-from tests.support.members import DISKLESS, Members
+from tests.support.members import DISKLESS, STABLE, Members
 from tests.support.probes import mesh_of, replica_of
 
 ONE = Counter.Increment(1)

@@ -22,7 +22,7 @@ from mosaik import Machine, Operator, Rejected, Table, command, query
 from mosaik.cli import main
 from mosaik.cli.cluster.importing import files
 from mosaik.cli.cluster.importing.commands import CommandBuilder
-from tests.cli.project import EMBEDDED
+from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import AnyGroup, Members
 
@@ -142,7 +142,7 @@ async def node(
     monkeypatch.setitem(sys.modules, "store", sys.modules[__name__])
     monkeypatch.setenv("MOSAIK_CLIENTS__TIMEOUT", "60")
     KEY.write_file("group.key")
-    member = await members.add(EMBEDDED)
+    member = await members.add(OVER_TLS)
     Path("mosaik.toml").write_text(
         f'[network]\nname = "app"\nlisten = "{member.addresses[0]}"\n'
         '[group]\nkey_file = "group.key"\nmachine = "store:Store"\n'

@@ -43,6 +43,7 @@ for line in sys.stdin:
 @pytest.mark.real_time
 @needs_linux("record locks")
 async def test_worker_has_a_witness_before_and_after_a_deploy(host: Host, tmp_path: Path) -> None:
+    """The two members do without the harness, because they need the same configuration as the node."""
     key = GroupKey.from_file(tmp_path / "group.key")
     async with AsyncExitStack() as stack:
         addresses, groups = list[str](), list[Group[Any, Any, Any]]()
