@@ -78,7 +78,8 @@ class Node(NamedTuple):
 
     def connections(self) -> list[ClientConnection]:
         def find(group: Any) -> list[ClientConnection]:
-            return [*next(iter(replica_of(group).state.clients))._group.serve.__self__._connections]
+            connection: Any = next(iter(replica_of(group).state.clients))
+            return [*connection._group.serve.__self__._connections]
 
         return read(self.group, find)
 

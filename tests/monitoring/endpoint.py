@@ -33,16 +33,10 @@ class Vault(Machine, name="vault"):
             del self.items[key]
 
 
-def new_group_on(host: Network, **changes: Unpack[Settings]) -> Settings:
+def new_group_on(node: Network, **changes: Unpack[Settings]) -> Settings:
     """Return the settings of one more group on a node, in the node's default store."""
-    return {
-        "host": host,
-        "key": GroupKey.generate(),
-        "machine": string_map,
-        "storage": None,
-        "consensus": ALONE,
-        **changes,
-    }
+    key = GroupKey.generate()
+    return Settings(host=node, key=key, machine=string_map, storage=None, consensus=ALONE) | changes
 
 
 def http_client(url: str, **options: Any) -> httpx.AsyncClient:

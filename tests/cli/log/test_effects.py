@@ -68,8 +68,9 @@ async def test_rebind_accepts_only_a_machine_of_the_same_kind(
 ) -> None:
     node = tmp_path / "node"
     async with running(tmp_path / "other", new()) as group:
-        assert replica_of(group).opened is not None
-        identity = replica_of(group).opened.identity
+        opened = replica_of(group).opened
+        assert opened is not None
+        identity = opened.identity
     async with running(node, old(), keep=1) as group:
         identity = replace(identity, peer=peer_of(group))
         await group.execute(Tokens.issue(1) if old is Tokens else Counter.Increment(1))

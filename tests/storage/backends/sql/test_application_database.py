@@ -78,8 +78,9 @@ async def test_group_on_engine_reconnects_and_continues_by_url(
     with engine.connect() as application:  # The pool is exhausted.
         async with running(tmp_path, storage=engine) as group:
             await group.execute(ONE)
-            assert replica_of(group).opened is not None
-            store = replica_of(group).opened._writer.store
+            opened = replica_of(group).opened
+            assert opened is not None
+            store = opened._writer.store
             assert store.describe().settings.get("synchronous_commit", "on") == "on"
             with as_engine_store(store)._in_use:
                 kill_session(fresh, store)

@@ -50,8 +50,9 @@ async def test_group_outlasts_sessions_that_turn_read_only(url: str, tmp_path: P
     scope = "SESSION CHARACTERISTICS AS" if url.startswith("postgres") else "SESSION"
     async with running(tmp_path, storage=url, url="file") as group:
         for count in range(1, lifecycle.MAX_FAILURES + 2):
-            assert replica_of(group).opened is not None
-            engine = as_engine_store(replica_of(group).opened._writer.store)
+            opened = replica_of(group).opened
+            assert opened is not None
+            engine = as_engine_store(opened._writer.store)
             with engine._translate_errors():
                 engine._connection.exec_driver_sql(f"SET {scope} TRANSACTION READ ONLY")
             assert (await group.execute(ONE)).result == count
