@@ -35,6 +35,7 @@ from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.config import Config
 from mosaik.consensus.parameters import Parameters
 from mosaik.errors import QueryOffline
+from mosaik.replica.requests.owner import Requests
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.streams import Gap
 from tests.campaigns.leased_reads import report_leased_reads
@@ -176,6 +177,18 @@ async def _rotate(
             report("key retired", removed=removed)
 
 
+def _prefer_witnesses() -> None:
+    """Try a read's witness before the lease. Otherwise a leader under load would hardly ever use one."""
+    original = Requests.known_index
+
+    def known_index(self: Requests, evidence: bytes, queries: int) -> int:
+        with patch.object(self, "_use_lease", lambda: 0):
+            index = original(self, evidence, queries)
+        return index or original(self, b"", queries)
+
+    patch.object(Requests, "known_index", known_index).start()
+
+
 async def _serve(config: Config, report: ReportEvent) -> None:
     loop, stop = asyncio.get_running_loop(), asyncio.Event()
     signals = asyncio.Queue[signal.Signals]()
@@ -188,6 +201,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
     key_file = Path(config.group.key_file)
     key, machine, listener = GroupKey.from_file(key_file), store(), Listener()
     report_leased_reads(lambda kind: listener.counts.update([kind]))
+    _prefer_witnesses()
 
     def report_of_ledger(event: str, **fields: object) -> None:
         report(f"ledger {event}", **fields)
