@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple
 
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageError, StorageMismatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef
@@ -20,11 +19,16 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 log = logging.getLogger("mosaik.groups")
 
 
-class _Unreadable(NamedTuple):
-    """A snapshot that covers the corrupt entry. ``fault`` is None if its store is failing."""
+_Fault = InvalidSnapshot | SnapshotUnavailable | StorageMismatch
 
-    last: LogId
-    fault: InvalidSnapshot | SnapshotUnavailable | StorageMismatch | None
+
+class _UnreadableSnapshot(Exception):
+    """The snapshot that ends at ``last`` cannot be read. ``fault`` is None if its store is failing."""
+
+    def __init__(self, last: LogId, fault: _Fault | None) -> None:
+        super().__init__(fault or "its store is failing")
+        self.last = last
+        self.fault = fault
 
 
 class LogRepair:
@@ -56,34 +60,46 @@ class LogRepair:
         """
         if not index:
             return False  # Index 0 is metadata.
-        outcome = await self._prune(index, self._applied())
-        if outcome is True:
-            return True
-        if index in self._fetched:
-            return False
         try:
-            is_repaired = await self._fetch(index, outcome.last if outcome else None)
+            return await self._prune_or_fetch(index)
         except StorageError:
             return False  # The next attempt to open the log reports the error.
-        if is_repaired or outcome is False or self._stop.is_set():
-            return is_repaired
-        covered, fault = outcome
-        if self._fetcher.can_replace(covered.index):
-            return await self._prune(index, covered.index) is True
+        except _UnreadableSnapshot as unreadable:
+            fault = unreadable.fault
         if fault is None:
-            return True
+            return True  # Start over. The fetch has made a pause.
         if isinstance(fault, StorageMismatch):
             raise fault
         raise type(fault)(
             f"entry {index} is corrupt, no other member has supplied it, and the snapshot that includes "
             f"it is unusable: {fault}. Nothing was deleted. Put the snapshot back, start the other "
-            "members, or run `mosaik recover repair`"
+            "members, or run `mosaik recover repair`, and then start this node again"
         ) from fault
 
-    async def _prune(self, index: int, held: int) -> bool | _Unreadable:
+    async def _prune_or_fetch(self, index: int) -> bool:
+        covered: LogId | None = None
+        try:
+            if await self._prune(index, self._applied()):
+                return True
+        except _UnreadableSnapshot as unreadable:
+            message = "%s: the snapshot that includes entry %d is unusable: %s"
+            log.warning(message, self._name, index, unreadable)
+            covered = unreadable.last
+        if index in self._fetched:
+            return False
+        if await self._fetch(index, covered):
+            return True
+        if covered is None or self._stop.is_set():
+            return False
+        # Even if no peer can replace the snapshot, it may have come back meanwhile.
+        held = covered.index if self._fetcher.can_replace(covered.index) else 0
+        return await self._prune(index, held)
+
+    async def _prune(self, index: int, held: int) -> bool:
         """Prune the log up to its snapshot. Return True if that may have removed the corrupt entry.
 
-        The entries up to ``held`` are known to have another copy than the snapshot.
+        The entries up to ``held`` are known to have another copy than the snapshot. Raises
+        `_UnreadableSnapshot` if the prune would need a snapshot that cannot be read.
         """
         with contextlib.suppress(StorageError):  # The next attempt to open the log reports it.
             opened = await self._open_store()
@@ -93,7 +109,7 @@ class LogRepair:
                 await opened.close()
         return False
 
-    async def _prune_opened(self, opened: CorruptLog, index: int, held: int) -> bool | _Unreadable:
+    async def _prune_opened(self, opened: CorruptLog, index: int, held: int) -> bool:
         first = await opened.first_corrupt(index)
         pruned, snapshot = await opened.compaction()
         covered = snapshot.last_included.index if snapshot is not None else 0
@@ -104,26 +120,32 @@ class LogRepair:
             if first > covered:
                 return False
             if held < covered:
-                return unreadable
+                raise unreadable
         if not await opened.discard_covered():
             return False
         self._pruned.add((index, covered))
         log.warning("%s: entry %d is corrupt; pruned the log up to its snapshot", self._name, index)
         return True
 
-    async def _verify(self, opened: CorruptLog, snapshot: SnapshotRef) -> _Unreadable | None:
+    async def _verify(
+        self, opened: CorruptLog, snapshot: SnapshotRef
+    ) -> _UnreadableSnapshot | None:
         last = snapshot.last_included
-        if (archive := self._open_archive(opened)) is None:
-            return _Unreadable(last, SnapshotUnavailable("this node has no snapshot store"))
+        try:
+            archive = self._open_archive(opened)
+        except StorageError as error:  # A wrong URL or a missing driver, which no retry cures.
+            return _UnreadableSnapshot(last, SnapshotUnavailable(str(error)))
+        if archive is None:
+            return _UnreadableSnapshot(last, SnapshotUnavailable("this node has no snapshot store"))
         archive.recheck(snapshot)
         try:
             fault = await archive.find_fault(snapshot)
         except StorageMismatch as error:
-            return _Unreadable(last, error)
+            return _UnreadableSnapshot(last, error)
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
             log.warning("%s: the snapshot store failed: %s", self._name, error)
-            return _Unreadable(last, None)
-        return None if fault is None else _Unreadable(last, fault)
+            return _UnreadableSnapshot(last, None)
+        return None if fault is None else _UnreadableSnapshot(last, fault)
 
     async def _fetch(self, index: int, covered: LogId | None) -> bool:
         """Fetch a corrupt entry and its corrupt neighbours, and write them back. Return True on success."""

@@ -13,6 +13,7 @@ import pytest
 from mosaik import GroupTerminated
 from mosaik.errors import CorruptEntry, SnapshotUnavailable
 from mosaik.machines import Counter
+from mosaik.replica import lifecycle
 from mosaik.replica.bonds.wire import RepairResponse
 from mosaik.replica.log import open as log_open
 from mosaik.replica.log import repair_fetch
@@ -176,6 +177,43 @@ async def test_corrupt_covered_entry_is_pruned_only_after_outage_of_snapshot_sto
         await leave_time(4 * repair_fetch.MAX_WAIT)
         assert segments(member) == before
     assert await value_of(member) == 10
+
+
+@pytest.mark.slow
+async def test_snapshot_that_returns_during_repair_replaces_corrupt_entry(
+    members: Members, disks: Disks, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its volume is mounted late, or an operator has read the warning."""
+    (member,) = await disks.form(members, 1)
+    index = await count_ten(member)
+    await member.group.snapshot()
+    await disks.stop(member)
+    disks.flip(member, index - 3)
+    (file,) = files_of(member)
+    away = file.rename(member.directory / "away")
+    disks.join(member)
+    await until(lambda: "requesting it from the other members" in caplog.text)
+    warnings = caplog.text
+    away.rename(file)
+    assert await value_of(member) == 10
+    assert file.name in warnings
+
+
+@pytest.mark.slow
+async def test_member_with_corrupt_entry_and_no_snapshot_driver_ends_and_names_the_driver(
+    members: Members, disks: Disks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (member,) = await disks.form(members, 1)
+    index = await count_ten(member)
+    await member.group.snapshot()
+    await disks.stop(member)
+    disks.flip(member, index - 3)
+    missing = SnapshotUnavailable("install the driver")
+    monkeypatch.setattr(lifecycle, "choose_store", Mock(side_effect=missing))
+    monkeypatch.setattr(lifecycle, "_FAILURE_RESET_AFTER", repair_fetch.MAX_WAIT)  # As by default.
+    disks.join(member)
+    with pytest.raises(GroupTerminated, match="install the driver"):
+        await value_of(member)
 
 
 @pytest.mark.slow
