@@ -43,6 +43,7 @@ LIMITS: Final = {
     "tests/services/purge/test_erasure.py": inf,
     # Upgrades of mosaik, and of an application.
     "tests/golden/": inf,
+    "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
     "tests/groups/upgrades/": inf,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,

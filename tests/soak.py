@@ -138,7 +138,7 @@ def _kill_encrypted(number: int) -> Mapping[str, int]:
 
 
 def _upgrade(number: int) -> Mapping[str, int]:
-    """Upgrade a group under load. Each backend has two rounds, the second with encryption."""
+    """Upgrade a group under load. Each backend has two rounds, the second encrypted and backed up."""
     options = [_UPGRADED_BACKENDS[number // 2], *(["--encrypted"] if number % 2 else [])]
     return _counters_of("tests.golden.previous_release.upgrade", *options)
 

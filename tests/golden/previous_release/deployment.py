@@ -1,11 +1,13 @@
 """Three members and two clients, each a process of a chosen release, and the steps of an upgrade."""
 
 import asyncio
+import json
 import re
+import subprocess
 import sys
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, chdir, suppress
-from itertools import product
+from itertools import cycle, product
 from pathlib import Path
 from typing import Any
 
@@ -25,10 +27,11 @@ _WRAPPER = wrapper_of(Path())
 
 
 class Deployment:
-    def __init__(self, directory: Path, storage: str) -> None:
+    """The members take the URLs of `stores` in turn. With `backup`, they ship a continuous backup."""
+
+    def __init__(self, directory: Path, stores: Sequence[str], *, backup: bool = False) -> None:
         self.cluster = Cluster(
             directory,
-            storage=storage,
             machine=f"{Ledger.__module__}:traced_ledger",
             consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
             snapshots={"keep": 1},  # Each snapshot prunes the whole log.
@@ -36,7 +39,12 @@ class Deployment:
         )
         store_key = GroupKey.generate()
         store_key.write_file(directory / "store.key")
-        for node in self.cluster:
+        self._backup = (directory / "backup").as_uri() if backup else None
+        (directory / "backup").mkdir()
+        for node, store in zip(self.cluster, cycle(stores)):
+            node.settings["storage"] = {"url": store.replace("{node}", node.name)}
+            if self._backup:
+                node.settings["backup"] = {"url": self._backup}
             node.settings["groups.store"] = {"key_file": "store.key"}
             node.settings["logging"] = {"level": "debug"}  # for the comparisons of digests
             node.settings["network"] = {**node.settings["network"], "zone": node.name}
@@ -86,6 +94,8 @@ class Deployment:
         await self._work(others)
         if by_snapshot:
             for operator in self.operators:
+                if self._backup:  # The leader prunes only what it has shipped.
+                    await _wait_until_shipped(operator, others)
                 await asyncio.gather(*(operator.snapshot(each.address) for each in others))
         await self._resume(node, release, by_snapshot=by_snapshot)
 
@@ -148,6 +158,8 @@ class Deployment:
         timers = {each.key for each in await self.operators[0].timers.list(limit=1000)}
         assert timers >= self._leaders, f"the leader lacks the timer {self._leaders - timers}"
         await self._assert_states_agree()
+        if self._backup:
+            await self._assert_backup_restores(self._backup)
         await self._assert_digests_agree()
         for node, release in self._members.items():
             # `ClusterNode.query` speaks only to a node of this release.
@@ -185,6 +197,24 @@ class Deployment:
         for node in self.cluster:
             states.update(await self._ask_clients("audit", address=node.address))
         assert len(states) == 1, "the members or the clients see different states"
+
+    async def _assert_backup_restores(self, url: str) -> None:
+        """The release of each client restores both groups, and finds the members' receipts."""
+        shipped = [await _wait_until_shipped(each, self.cluster) for each in self.operators]
+        show = "state", "show", "receipts", "--group", "default"
+        receipts = await self._run_command(self._members[self.cluster.nodes[0]], *show)
+        assert receipts
+        for release in self._clients.values():
+            restored = json.loads(await self._run_command(release, "drill"))["groups"]
+            for group, index in zip(restored, shipped, strict=True):
+                assert group["index"] >= index, f"{release.source} has restored only {group}"
+            assert await self._run_command(release, *show, "--from", url) == receipts
+
+    async def _run_command(self, release: Release, *arguments: str) -> bytes:
+        config = str(self.cluster.directory / "node-1.toml")
+        program = *wrapper_of(release.source), sys.executable, "-m", "mosaik"
+        command = [*program, *arguments, "--json", "--config", config]
+        return await asyncio.to_thread(lambda: subprocess.check_output(command))
 
     async def _assert_digests_agree(self) -> None:
         """Have the members compare what no query shows, such as the timers."""
@@ -230,6 +260,20 @@ async def _wait_online(node: ClusterNode) -> None:
 
     await wait_for("default")
     await wait_for("store")
+
+
+async def _wait_until_shipped(operator: Operator, nodes: Iterable[ClusterNode]) -> int:
+    """Wait until the backup has all that these members have applied, and return that index."""
+    applied = max([(await operator.status(node.address)).applied for node in nodes])
+    async with asyncio.timeout(TIMEOUT):
+        while True:
+            for node in nodes:
+                report = await operator.status(node.address)
+                assert report.backup is not None
+                if report.role == "leader" and (report.backup.recovery_index or 0) >= applied:
+                    assert len(report.backup.ranges) == 1, f"a gap in {report.backup.ranges}"
+                    return applied
+            await asyncio.sleep(0.2)
 
 
 async def _wait_for_line(node: ClusterNode, *parts: str) -> None:

@@ -1,10 +1,11 @@
 """A rolling upgrade under load from clients of both releases, with a rollback halfway.
 
 ``python -m tests.golden.previous_release.upgrade BACKEND`` runs it, and prints the counters as JSON.
-``make soak PART=upgrade`` does so on every backend, with and without encryption.
+``make soak PART=upgrade`` does so on every backend, with and without encryption and a backup.
 """
 
 import argparse
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,36 @@ from tests.golden.previous_release.machines import Ledger
 from tests.golden.previous_release.releases import Releases, prepare_releases
 from tests.storage.stores import encrypted_stores
 
+#: A plugin that has only the five methods of `Storage`.
+JOURNAL = "python://?class=examples.journal:Journal"
 
-async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
+
+async def _drop_the_old_protocol(deployment: Deployment, releases: Releases) -> None:
+    """Once a newer version is recorded, a release may drop the old one. Then it is too late to go back."""
+    first, second, third = deployment.cluster
+    for node in deployment.cluster:
+        await deployment.replace(node, releases.next)
+    await deployment.wait_for_protocol(releases.next.protocols.highest)
+    await deployment.replace(first, releases.later)
+    await deployment.replace(second, releases.later)
+    await deployment.fail_to_replace(third, releases.old)
+    await deployment.serve(leader=third)
+
+
+async def _roll_back_the_last_member(deployment: Deployment, releases: Releases) -> None:
+    """Its store is the only one that has not gone back yet. No new feature of the protocol is in use."""
+    *_, last = deployment.cluster
+    await deployment.replace(last, releases.old)
+    await deployment.serve(leader=last)
+    await deployment.replace(last, releases.new)
+    await deployment.serve(leader=last)
+
+
+async def upgrade(
+    deployment: Deployment,
+    releases: Releases,
+    ending: Callable[[Deployment, Releases], Awaitable[None]] = _drop_the_old_protocol,
+) -> dict[str, int]:
     """Replace each member, check everything after each step, and return the counters."""
     old, new = releases.old, releases.new
     first, second, third = deployment.cluster
@@ -49,22 +78,19 @@ async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
             await deployment.wait_for_protocol(new.protocols.highest)
         await deployment.serve(leader=second)
 
-        # Once a newer version is recorded, a release may drop the old one. Then it is too late to go back.
-        for node in deployment.cluster:
-            await deployment.replace(node, releases.next)
-        await deployment.wait_for_protocol(releases.next.protocols.highest)
-        await deployment.replace(first, releases.later)
-        await deployment.replace(second, releases.later)
-        await deployment.fail_to_replace(third, old)
-        await deployment.serve(leader=third)
+        await ending(deployment, releases)
         await assert_replicas_agree(deployment.cluster)
 
         receipts, _ = await first.query(Ledger.contents())
         traced = await first.query(Ledger.traced())
         notified = await first.query(Ledger.notifications())
 
-        # Every member rewrites the store that the old release has created.
-        assert not (await deployment.operators[0].purge()).outstanding
+        # Every member rewrites the store that the old release has created. The plugin has no `rewrite`.
+        purge = await deployment.operators[0].purge()
+        on_plugin = [
+            each for each in deployment.cluster if each.settings["storage"]["url"] == JOURNAL
+        ]
+        assert {*purge.outstanding} == {each.peer.hex() for each in on_plugin}, purge.obstacles
         for node in deployment.cluster:
             await node.wait_online(timeout=TIMEOUT)
             kept, _ = await node.query(Ledger.contents(), timeout=TIMEOUT)
@@ -77,20 +103,28 @@ async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
     return {"upgrades": 1, "payments": len(receipts), "traced timers": len(traced)}
 
 
+async def upgrade_with_encryption_and_backup(
+    directory: Path, stores: Sequence[str]
+) -> dict[str, int]:
+    deployment = Deployment(directory, stores, backup=True)
+    with encrypted_stores():
+        counts = await upgrade(deployment, prepare_releases(directory), _roll_back_the_last_member)
+    for node in deployment.cluster:
+        with pytest.raises(StorageMismatch, match="no key was given"):
+            read_log(node.settings["storage"]["url"], data_dir=node.data_dir)
+    return counts
+
+
 def _main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("backend")
-    parser.add_argument("--encrypted", action="store_true")
+    parser.add_argument("--encrypted", action="store_true", help="also ships a backup")
     options = parser.parse_args()
 
     async def run(directory: Path) -> dict[str, int]:
-        deployment = Deployment(directory, storage)
-        with encrypted_stores(options.encrypted):
-            counts = await upgrade(deployment, prepare_releases(directory))
-        for node in deployment.cluster if options.encrypted else ():
-            with pytest.raises(StorageMismatch, match="no key was given"):
-                read_log(node.storage, data_dir=node.data_dir)
-        return counts
+        if options.encrypted:
+            return await upgrade_with_encryption_and_backup(directory, [storage])
+        return await upgrade(Deployment(directory, [storage]), prepare_releases(directory))
 
     with storage_of(options.backend) as storage:
         print_counts("upgrade", run)
