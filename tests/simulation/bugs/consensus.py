@@ -70,8 +70,8 @@ def entries_are_acknowledged_before_sync(patch: pytest.MonkeyPatch) -> None:
 @bug(
     Property.READ_LINEARIZABLE,
     Property.LINEARIZABLE,
-    seeds=40,
-    faults={"pause leader": 3.0, "isolate leader": 4.0},
+    seeds=4,
+    faults={"deposed leader": 3.0},
     clients=24,  # a stale result needs a read in the short time in which there are two leaders
 )
 def read_index_skips_leadership_check(patch: pytest.MonkeyPatch) -> None:

@@ -16,6 +16,7 @@ from typing import Final
 import pytest
 
 from mosaik.errors import MosaikError
+from mosaik.testing.linearizability import Undecided
 from tests.simulation import Scenario, Simulation, Violation
 from tests.simulation.bugs import BUGS, MIN_COMMANDS, SimulatedBug
 from tests.simulation.runner import scenario_for_seed
@@ -94,6 +95,8 @@ def _detects(bug: SimulatedBug, seed: int) -> bool:
         Simulation(seed, scenario(bug, seed), ignored=bug.ignored).run()
     except Violation as violation:
         return violation.property in bug.detected_by
+    except Undecided:
+        pass  # too many outcomes are unknown, so this seed shows nothing
     except MosaikError:
         pass  # the bug fed invalid data to a replica before any check saw it
     return False
