@@ -337,7 +337,7 @@ async def test_empty_node_at_the_only_bootstrap_address_is_found_before_it_boots
         members.world.hub.isolate(seed.peer)
         del members.world.hub.listening[address]
     else:
-        await seed.network.close()
+        await seed.stop()
     await leave_time(25)
     empty = await add_node(members)
     members.world.hub.listening[address] = members.world.hub.listening[empty.addresses[0]]
