@@ -59,7 +59,8 @@ async def count_ten(*members: Member) -> int:
 async def value_of(member: Member) -> int:
     async with asyncio.timeout(20):
         await member.group.when().online()
-        return (await member.group.execute(Counter.Increment(0))).result
+        value: int = (await member.group.execute(Counter.Increment(0))).result
+    return value
 
 
 def files_of(member: Member) -> list[Path]:
@@ -181,17 +182,17 @@ async def test_corrupt_covered_entry_is_pruned_only_after_outage_of_snapshot_sto
 
 @pytest.mark.slow
 async def test_snapshot_that_returns_during_repair_replaces_corrupt_entry(
-    members: Members, disks: Disks, caplog: pytest.LogCaptureFixture
+    members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its volume is mounted late, or an operator has read the warning."""
-    (member,) = await disks.form(members, 1)
+    (member,) = await form(members, 1)
     index = await count_ten(member)
     await member.group.snapshot()
-    await disks.stop(member)
-    disks.flip(member, index - 3)
+    await stop_with_stores(member)
+    member.storage.flip(index - 3)
     (file,) = files_of(member)
     away = file.rename(member.directory / "away")
-    disks.join(member)
+    join_on_disk(member)
     await until(lambda: "requesting it from the other members" in caplog.text)
     warnings = caplog.text
     away.rename(file)
@@ -201,17 +202,17 @@ async def test_snapshot_that_returns_during_repair_replaces_corrupt_entry(
 
 @pytest.mark.slow
 async def test_member_with_corrupt_entry_and_no_snapshot_driver_ends_and_names_the_driver(
-    members: Members, disks: Disks, monkeypatch: pytest.MonkeyPatch
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (member,) = await disks.form(members, 1)
+    (member,) = await form(members, 1)
     index = await count_ten(member)
     await member.group.snapshot()
-    await disks.stop(member)
-    disks.flip(member, index - 3)
+    await stop_with_stores(member)
+    member.storage.flip(index - 3)
     missing = SnapshotUnavailable("install the driver")
     monkeypatch.setattr(lifecycle, "choose_store", Mock(side_effect=missing))
     monkeypatch.setattr(lifecycle, "_FAILURE_RESET_AFTER", repair_fetch.MAX_WAIT)  # As by default.
-    disks.join(member)
+    join_on_disk(member)
     with pytest.raises(GroupTerminated, match="install the driver"):
         await value_of(member)
 
