@@ -237,6 +237,8 @@ def _lines(card: ReportCard) -> Generator[str]:
     for guarantee, verdict in card.verdicts.items():
         if verdict is GuaranteeVerdict.CLAIM_MISSING:
             yield f"The store passes every {guarantee} rule, so it may declare that capability."
+        elif verdict is GuaranteeVerdict.NOT_CLAIMED:
+            yield f"{guarantee} is not declared, so its failed rules need no action."
         elif verdict is GuaranteeVerdict.FAILED:
             is_required = guarantee in {Guarantee.FUNCTIONAL, Guarantee.KILL_SAFE}
             otherwise = "use another database" if is_required else "do not declare that capability"
@@ -248,3 +250,5 @@ def _lines(card: ReportCard) -> Generator[str]:
             yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."
     elif not card.failed:
         yield "No declared guarantee has failed so far. Run all rules to verify them."
+    if card.passed:
+        yield "The store has passed."

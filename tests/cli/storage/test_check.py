@@ -142,6 +142,24 @@ def test_check_exits_with_zero_and_advice_on_missing_claim(
     assert "every kill-safe rule, so it may declare" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(("backend", "has_passed"), [("memory", True), ("sqlite", False)])
+def test_check_with_failed_rules_ends_with_a_pass_only_if_their_guarantee_is_not_declared(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    backend: str,
+    has_passed: bool,
+) -> None:
+    def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
+        outcome = RuleOutcome.FAILED if rule.id == "POWER-02" else RuleOutcome.PASSED
+        return RuleResult(rule.id, "", rule.guarantee, outcome)
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    assert main(["storage", "check", backend]) == (0 if has_passed else 1)
+    out = capsys.readouterr().out
+    assert ("power-safe is not declared, so its failed rules need no action." in out) is has_passed
+    assert out.endswith("The store has passed.\n") is has_passed
+
+
 def test_check_prints_shared_reason_once(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
