@@ -157,7 +157,11 @@ def timers_in(rows: Rows) -> Iterator[Timer]:
 
 
 def timers_and_sequels(rows: Rows) -> Iterator[Timer]:
-    """Yield the timers, and a pseudo-timer for the ``then`` command of each unfinished backfill."""
+    """Yield each command that is stored to run later, as a `Timer`.
+
+    Beside the timers, these are the commands that unfinished backfills will run when they end (``then``).
+    They have no due time yet, so it is given as 0.
+    """
     yield from timers_in(rows)
     yield from (Timer(0, key, sweep.then) for key, sweep in sweeps_in(rows) if sweep.then)
 

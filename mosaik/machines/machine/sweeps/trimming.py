@@ -1,8 +1,12 @@
-"""Drop the keys of deleted rows from sweeps and from the traces of timers, before a purge.
+"""Remove the keys of deleted rows from mosaik's own records, so that a purge leaves no copy of them.
 
-The bounds and the cursor of a sweep over a table are keys. Each moves to the nearest row that exists, so the
-sweep still has the same rows before and behind it. A fault may quote keys too. The sweep is retried at once,
-and a new fault quotes only rows that exist.
+A sweep is a background pass over a table, such as a backfill. It stores its bounds and its cursor as keys.
+Each moves to the nearest row that exists, so the sweep still has the same rows before and behind it.
+
+A sweep that has failed also stores an error message, which may quote a key. The message is cleared, and the
+sweep is retried at once. If it fails again, the new message quotes only rows that exist.
+
+The trace context of a timer is stored under the timer's key. It is removed if that timer is gone.
 """
 
 from typing import Any
@@ -33,13 +37,18 @@ class DropStaleKeys(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,
 ):
-    """The log entry that trims the `sweep` with a key, and removes `traces` that have no timer."""
+    """The log entry that removes such keys.
+
+    Attributes:
+        sweep: The key that identifies the sweep to clean, or None.
+        traces: The sort keys of trace contexts. Each is removed unless its timer exists.
+    """
 
     sweep: str | None = None
     traces: tuple[bytes, ...] = ()
 
     def changes(self, rows: Rows, now_ms: int) -> list[Change]:
-        """Return the changes. There are none if it is repeated."""
+        """Return the changes to the rows. There are none if no stale key is left."""
         changes = [] if self.sweep is None else _trim_sweep(rows, self.sweep, now_ms)
         return changes + _drop_traces(rows, self.traces)
 

@@ -1,8 +1,9 @@
 """One run of a `Machine`'s ``on_new_cluster`` and ``migrate`` on the leader.
 
 They may rewrite every row, so they run on a thread, on a fork of the applied state. Queries go on, and
-commands wait. Their effects become ``MIGRATION`` entries, which a ``VERSION`` entry ends. At the start of a
-cluster, that entry repeats the version in force. See also `migration_parts`.
+commands wait. Their effects become ``MIGRATION`` entries, which a ``VERSION`` entry ends. A new cluster runs
+``on_new_cluster`` without changing its version, so that entry then names the version that it already has.
+See also `migration_parts`.
 """
 
 from collections import deque
