@@ -7,11 +7,7 @@ import pytest
 
 from tests.golden.previous_release.deployment import Deployment
 from tests.golden.previous_release.releases import prepare_releases, require_previous
-from tests.golden.previous_release.upgrade import (
-    JOURNAL,
-    upgrade,
-    upgrade_with_encryption_and_backup,
-)
+from tests.golden.previous_release.upgrade import JOURNAL, upgrade, upgrade_with_encryption
 from tests.platforms import needs_posix
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 from tests.storage.stores import require
@@ -35,7 +31,7 @@ async def test_encrypted_upgrade_keeps_each_store_and_a_backup_that_both_release
     require_previous()
     with ExitStack() as stack:
         stores = [_url_of(backend, stack) for backend in backends.split("-")]
-        await upgrade_with_encryption_and_backup(tmp_path, stores)
+        await upgrade_with_encryption(tmp_path, stores, backup=True)
 
 
 def _url_of(backend: str, stack: ExitStack) -> str:

@@ -1,7 +1,7 @@
 """A rolling upgrade under load from clients of both releases, with a rollback halfway.
 
 ``python -m tests.golden.previous_release.upgrade BACKEND`` runs it, and prints the counters as JSON.
-``make soak PART=upgrade`` does so on every backend, with and without encryption and a backup.
+``make soak PART=upgrade`` does so on every backend, with and without encryption.
 """
 
 import argparse
@@ -103,12 +103,14 @@ async def upgrade(
     return {"upgrades": 1, "payments": len(receipts), "traced timers": len(traced)}
 
 
-async def upgrade_with_encryption_and_backup(
-    directory: Path, stores: Sequence[str]
+async def upgrade_with_encryption(
+    directory: Path, stores: Sequence[str], *, backup: bool = False
 ) -> dict[str, int]:
-    deployment = Deployment(directory, stores, backup=True)
+    """With a `backup`, which the old release must restore to the end, the old protocol stays."""
+    deployment = Deployment(directory, stores, backup=backup)
+    ending = _roll_back_the_last_member if backup else _drop_the_old_protocol
     with encrypted_stores():
-        counts = await upgrade(deployment, prepare_releases(directory), _roll_back_the_last_member)
+        counts = await upgrade(deployment, prepare_releases(directory), ending)
     for node in deployment.cluster:
         with pytest.raises(StorageMismatch, match="no key was given"):
             read_log(node.settings["storage"]["url"], data_dir=node.data_dir)
@@ -118,12 +120,12 @@ async def upgrade_with_encryption_and_backup(
 def _main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("backend")
-    parser.add_argument("--encrypted", action="store_true", help="also ships a backup")
+    parser.add_argument("--encrypted", action="store_true")
     options = parser.parse_args()
 
     async def run(directory: Path) -> dict[str, int]:
         if options.encrypted:
-            return await upgrade_with_encryption_and_backup(directory, [storage])
+            return await upgrade_with_encryption(directory, [storage])
         return await upgrade(Deployment(directory, [storage]), prepare_releases(directory))
 
     with storage_of(options.backend) as storage:
