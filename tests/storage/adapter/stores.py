@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterator
 
 from examples.journal import Journal
+from mosaik.errors import StorageLocked
 from mosaik.storage import Batch, LmdbLogStore
 
 
@@ -71,6 +73,17 @@ class NeverSyncs(Journal):
     def open(self) -> None:
         super().open()
         self.db.execute("PRAGMA synchronous = OFF")
+
+
+class KeepsItsLock(Journal):
+    """Keeps other processes out even after `close`, as some drivers do until their object is freed."""
+
+    def open(self) -> None:
+        try:
+            os.lockf(os.open(f"{self.path}.held", os.O_CREAT | os.O_WRONLY), os.F_TLOCK, 0)
+        except BlockingIOError as error:
+            raise StorageLocked("another process has the database") from error
+        super().open()
 
 
 class CountingLmdb(LmdbLogStore):

@@ -42,7 +42,8 @@ from mosaik.storage import (
 from mosaik.storage.adapter import engine as adapter
 from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
-from tests.storage.adapter.stores import DictStore, NeverSyncs
+from tests.platforms import needs_posix
+from tests.storage.adapter.stores import DictStore, KeepsItsLock, NeverSyncs
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
@@ -599,6 +600,17 @@ def test_kit_finds_a_store_that_does_not_sync() -> None:
     assert result.outcome is RuleOutcome.FAILED
     assert "sync" in result.detail
     assert "import" not in result.detail
+
+
+@pytest.mark.slow
+@needs_posix("lockf")
+def test_kit_says_that_a_store_keeps_its_lock_after_close() -> None:
+    result = run_rule(
+        next(each for each in rules() if each.id == "IDENT-01"),
+        BackendUnderTest.for_class(KeepsItsLock),
+    )
+    assert result.outcome is RuleOutcome.FAILED
+    assert "after close(), another process could not open the store" in result.detail
 
 
 @pytest.mark.slow

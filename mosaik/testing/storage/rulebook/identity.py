@@ -38,15 +38,19 @@ def one_opener(context: RuleContext) -> None:
     if not reply.startswith("refused StorageLocked"):
         raise RuleViolation(
             "a second process opened a store that was in use: expected StorageLocked, "
-            f"observed {reply}. Take a lock in open(), or compare batch.previous_state in write() "
-            "and set `conditional = True`"
+            f"observed {reply}. Take a lock in open() and raise mosaik.errors.StorageLocked if it is "
+            "held, or compare batch.previous_state in write() and set `conditional = True`"
         )
     more = make_entries(2, log.last_id)
     log.append(more)
     assert_entries(log, [*expected, *more], "after another process tried to open the store")
     context.close()
-    context.open_in_worker(context.directory).kill()  # Closing the store releases the lock.
-    context.open_in_worker(context.directory)  # So does the death of the process.
+    for release in ("close()", "the death of its process"):
+        try:
+            context.open_in_worker(context.directory).kill()
+        except RuleViolation as error:
+            message = f"after {release}, another process could not open the store: {error}"
+            raise RuleViolation(message) from error
 
 
 @rule("IDENT-07", Guarantee.CORRUPTION_DETECTING)
