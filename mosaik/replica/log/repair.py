@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageError, StorageMismatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef
@@ -18,6 +19,8 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
+#: Seconds between the checks for a stop, or a stalled store, while a snapshot is read.
+_POLL_INTERVAL: Final = 0.25
 
 _Fault = InvalidSnapshot | SnapshotUnavailable | StorageMismatch
 
@@ -85,7 +88,7 @@ class LogRepair:
             message = "%s: the snapshot that includes entry %d is unusable: %s"
             log.warning(message, self._name, index, unreadable)
             covered = unreadable.last
-        if index in self._fetched:
+        if index in self._fetched or self._stop.is_set():
             return False
         if await self._fetch(index, covered):
             return True
@@ -117,7 +120,8 @@ class LogRepair:
         if snapshot is None or first > covered + 1 or (index, covered) in self._pruned:
             return False
         if pruned < covered and (unreadable := await self._verify(opened, snapshot)):
-            if first > covered:
+            # A replica that is stopping takes no new snapshot, so its state is no other copy.
+            if first > covered or self._stop.is_set():
                 return False
             if held < covered:
                 raise unreadable
@@ -138,13 +142,20 @@ class LogRepair:
         if archive is None:
             return _UnreadableSnapshot(last, SnapshotUnavailable("this node has no snapshot store"))
         archive.recheck(snapshot)
+        reading = asyncio.create_task(archive.find_fault(snapshot))
         try:
-            fault = await archive.find_fault(snapshot)
+            while not (await asyncio.wait([reading], timeout=_POLL_INTERVAL))[0]:
+                if self._stop.is_set() or archive.watch.is_stalled:
+                    return _UnreadableSnapshot(last, None)
+            fault = reading.result()
         except StorageMismatch as error:
             return _UnreadableSnapshot(last, error)
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
             log.warning("%s: the snapshot store failed: %s", self._name, error)
             return _UnreadableSnapshot(last, None)
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
         return None if fault is None else _UnreadableSnapshot(last, fault)
 
     async def _fetch(self, index: int, covered: LogId | None) -> bool:

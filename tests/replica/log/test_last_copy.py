@@ -17,6 +17,7 @@ from mosaik.replica import lifecycle
 from mosaik.replica.bonds.wire import RepairResponse
 from mosaik.replica.log import open as log_open
 from mosaik.replica.log import repair_fetch
+from mosaik.storage.snapshots import stalls
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.counters import all_online
 from tests.replica.log.sites import DiskStore, join_on_disk, stop_with_stores
@@ -178,6 +179,43 @@ async def test_corrupt_covered_entry_is_pruned_only_after_outage_of_snapshot_sto
         await leave_time(4 * repair_fetch.MAX_WAIT)
         assert segments(member) == before
     assert await value_of(member) == 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outcome", ["closes", "is repaired"])
+async def test_member_with_corrupt_covered_entry_does_not_wait_for_hanging_snapshot_store(
+    members: Members,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    outcome: str,
+) -> None:
+    is_reading, may_read, get = asyncio.Event(), asyncio.Event(), FileSnapshotStore.get
+
+    async def hang(store: FileSnapshotStore, name: str, offset: int = 0) -> AsyncIterator[bytes]:
+        is_reading.set()
+        await may_read.wait()
+        async for block in get(store, name, offset):
+            yield block
+
+    victim, *_ = await form(members, 3)
+    index = await count_ten(*members)
+    await victim.group.snapshot()
+    await stop_with_stores(victim)
+    victim.storage.flip(index - 3)
+    before = segments(victim)
+    monkeypatch.setattr(FileSnapshotStore, "get", hang)
+    monkeypatch.setattr(stalls, "STALL_TIMEOUT", 600.0 if outcome == "closes" else 1.0)
+    join_on_disk(victim)
+    try:
+        await is_reading.wait()
+        if outcome == "closes":
+            closing = asyncio.ensure_future(victim.group.close())
+            await until(closing.done)
+            assert segments(victim) == before
+        else:
+            await until(lambda: "was repaired" in caplog.text)
+    finally:
+        may_read.set()
 
 
 @pytest.mark.slow
