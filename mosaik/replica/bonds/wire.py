@@ -208,12 +208,14 @@ class RepairRequest(_Message, frozen=True, tag=10):
 class RepairResponse(_Message, frozen=True, tag=11):
     """Encoded entries from index ``first`` on. Without entries, it says that the sender is participating.
 
-    ``is_pruned`` adds that the sender has replaced that entry with a snapshot.
+    ``is_pruned`` adds that the sender has replaced that entry with a snapshot. ``is_restored`` adds that its
+    state machine holds that snapshot. 0.13 does not say so, and may have lost the snapshot.
     """
 
     first: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
     entries: bytes
     is_pruned: bool = False
+    is_restored: bool = False
 
 
 class Receiving(_Message, frozen=True, tag=12):

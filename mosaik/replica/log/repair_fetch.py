@@ -61,7 +61,8 @@ def has_intact_log(view: View) -> bool:
 class RepairFetcher:
     """Both sides of the repair exchange: it fetches entries and serves the requests of peers.
 
-    ``reader`` reads this node's log for a peer, and is None while the store is not open.
+    ``reader`` reads this node's log for a peer, and is None while the store is not open. ``pruned_index``
+    returns the last pruned entry that this node's state machine holds.
     """
 
     def __init__(
@@ -78,7 +79,7 @@ class RepairFetcher:
         self._covered = LogId()
         #: The peers that have pruned the requested entry.
         self._have_pruned: WeakSet[Bond] = WeakSet()
-        #: The peers that have supplied or pruned an entry, by the indices that were requested.
+        #: The peers that have supplied an entry or hold it in their state, by the requested indices.
         self._holders: dict[int, WeakSet[Bond]] = {}
         #: When each peer last reported that it is participating.
         self._last_seen: WeakKeyDictionary[Bond, float] = WeakKeyDictionary()
@@ -90,7 +91,7 @@ class RepairFetcher:
         if isinstance(message, RepairRequest):
             if self._is_participating():
                 is_pruned = message.first <= self._pruned_index()
-                bond.send(RepairResponse(message.first, b"", is_pruned))
+                bond.send(RepairResponse(message.first, b"", is_pruned, is_restored=is_pruned))
             self._serve(bond, message.first)
             return
         if message.first in self._holders and self._shows_entry(message):
@@ -107,7 +108,7 @@ class RepairFetcher:
             # The peer may have an uncommitted entry of another term there.
             entries: Sequence[Entry[Any]] = split_sealed(response.entries, first=response.first)
             return entries[0].checksum == self._covered.checksum
-        return bool(response.entries) or response.is_pruned
+        return bool(response.entries) or response.is_restored
 
     def _serve(self, bond: Bond, first: int) -> None:
         def on_entries(entries: Sequence[Entry[Any]]) -> None:

@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, StatusReply
+from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, RepairResponse, StatusReply
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.services.server.operator_protocol import OperatorRequest
 from mosaik.services.server.wire import Requests
@@ -24,6 +24,7 @@ APPENDED: dict[type[msgspec.Struct], list[str]] = {
     StatusReply: [", backup=None, notices=[], backend=None, log_bytes=None"],
     HandshakeStart: [", records_defaults=False"],
     HandshakeEnd: [", records_defaults=False"],
+    RepairResponse: [", is_restored=False"],
     Requests: [", relied=bytes[0]"],
     OperatorRequest: ["knows_notices=False"],
     GroupReport: [", backend=None, log_bytes=None", ", size=None"],  # Of its members and its log.

@@ -146,16 +146,19 @@ async def test_member_with_lost_snapshot_prunes_only_if_a_peer_has_all_that_it_c
             await victim.group.when().online()
 
 
+@pytest.mark.parametrize("is_restored", [False, True], ids=["0.13", "restored"])
 @pytest.mark.parametrize("term", [1, 2])
-async def test_peer_with_entry_of_another_term_cannot_replace_lost_snapshot(term: int) -> None:
+async def test_peer_replaces_lost_snapshot_only_with_restored_state_and_entry_of_same_term(
+    term: int, is_restored: bool
+) -> None:
     peer = Mock()
     fetcher = repair_fetch.RepairFetcher(cast("Any", [peer]), lambda: False)
     timeout = fetcher.wait_until_timeout(end_of(entries(5, term=2)))
     running = asyncio.gather(timeout, anext(fetcher.fetch(3)))
     await until(lambda: peer.send.called)
-    fetcher.on_message(peer, RepairResponse(3, b"", True))
+    fetcher.on_message(peer, RepairResponse(3, b"", is_pruned=True, is_restored=is_restored))
     fetcher.on_message(peer, RepairResponse(5, entries(5, term=term)[-1].sealed))
-    assert fetcher.can_replace(5) == (term == 2)
+    assert fetcher.can_replace(5) == (term == 2 and is_restored)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
