@@ -2,7 +2,7 @@
 #   docker build -f deploy/orders/Dockerfile -t orders:1 examples/orders
 FROM mosaik:0.14.0
 
-USER root
+USER 0
 # Pin these in your own application.
 # hadolint ignore=DL3013
 RUN pip install --no-cache-dir fastapi httpx uvicorn
