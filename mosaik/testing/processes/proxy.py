@@ -16,12 +16,19 @@ every link.
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from threading import Thread
 from typing import Any, Final
+
+from mosaik._system.descriptors import new_socket
+from mosaik._system.sockets import allow_rebinding
+from mosaik.transport.listener import Listener
+
+log = logging.getLogger("mosaik.testing")
 
 _CHUNK: Final = 64 * 1024
 
@@ -37,14 +44,14 @@ class Proxy:
     def __init__(self, nodes: Mapping[str, tuple[str, str]], sources: Mapping[str, str]) -> None:
         self._nodes: Final = nodes
         self._sources: Final = sources
-        self._servers: list[asyncio.Server] = []
+        self._listeners: list[Listener] = []
         self._relays: set[asyncio.Task[None]] = set()
         self._cut: set[tuple[str, str]] = set()
         self._healed = asyncio.Event()
 
     @property
     def is_running(self) -> bool:
-        return bool(self._servers)
+        return bool(self._listeners)
 
     async def start(self) -> None:
         """Listen on the proxy address of every node.
@@ -55,23 +62,24 @@ class Proxy:
         self._healed = asyncio.Event()  # A previous run may have used a different event loop.
         try:
             for name, (address, _) in self._nodes.items():
-                host, _, port = address.rpartition(":")
+                # Not `asyncio.start_server`, which leaks a connection that arrives while it closes.
                 accept = partial(self._accept, name)
-                self._servers.append(await asyncio.start_server(accept, host, int(port)))
-        except BaseException:  # Close the listeners on cancellation too.
+                warn = partial(log.warning, "the proxy of %s cannot accept a connection: %s", name)
+                self._listeners.append(Listener(_listen_on(address), accept, warn))
+        except OSError:
             await self.close()
             raise
 
     async def close(self) -> None:
-        for server in self._servers:
-            server.close()
+        while self._listeners:
+            self._listeners.pop().close()
+        await asyncio.sleep(
+            0
+        )  # A relay that is cancelled before its first step would close nothing.
         relays = list(self._relays)
         for relay in relays:
             relay.cancel()
         await asyncio.gather(*relays, return_exceptions=True)
-        for server in self._servers:
-            await server.wait_closed()
-        self._servers = []
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
         """Block traffic from the first node to the second node of each pair."""
@@ -87,24 +95,15 @@ class Proxy:
         while (source, target) in self._cut:
             await self._healed.wait()
 
-    def _accept(
-        self, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        host = writer.get_extra_info("peername")[0]
-        task = asyncio.create_task(
-            self._relay(self._sources.get(host, ""), target, reader, writer),
-            name=f"{host} to {target}",
-        )
+    def _accept(self, target: str, connection: socket.socket) -> None:
+        task = asyncio.create_task(self._relay(target, connection), name=f"relay to {target}")
         self._relays.add(task)
         task.add_done_callback(self._relays.discard)
 
-    async def _relay(
-        self,
-        source: str,
-        target: str,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-    ) -> None:
+    async def _relay(self, target: str, connection: socket.socket) -> None:
+        reader, writer = await asyncio.open_connection(sock=connection)
+        source_host, *_ = writer.get_extra_info("peername") or ("",)  # None after a reset.
+        source = self._sources.get(source_host, "")
         upstream: asyncio.StreamWriter | None = None
         try:
             await self._wait_until_connected(source, target)
@@ -148,6 +147,21 @@ class Proxy:
         await self._wait_until_connected(source, target)
         with suppress(OSError):
             writer.write_eof()
+
+
+def _listen_on(address: str) -> socket.socket:
+    host, _, port = address.rpartition(":")
+    listening = new_socket(socket.AF_INET, protocol=socket.IPPROTO_TCP)
+    try:
+        allow_rebinding(listening)
+        listening.bind((host, int(port)))
+        listening.listen()
+    except OSError as error:
+        listening.close()
+        raise OSError(
+            error.errno, f"the proxy cannot listen on {address}: {error.strerror}"
+        ) from error
+    return listening
 
 
 async def _try_send(writer: asyncio.StreamWriter, data: bytes) -> bool:

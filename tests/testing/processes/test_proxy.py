@@ -143,12 +143,27 @@ async def test_connection_to_stopped_node_is_closed(link: Link) -> None:
         assert await reader.read() == b""
 
 
+@pytest.mark.parametrize("iterations", range(8))
+async def test_close_leaves_no_connection_open_that_has_just_arrived(
+    link: Link, iterations: int
+) -> None:
+    """A leaked socket keeps the dialler waiting, or raises `ResourceWarning` once it is collected."""
+    host, _, port = link.front.rpartition(":")
+    link.proxy.cut(BOTH)
+    with socket.create_connection((host, int(port)), 5, ("127.0.1.1", 0)) as dialler:
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await link.proxy.close()
+        with contextlib.suppress(ConnectionResetError):
+            assert dialler.recv(1) == b""  # It blocks, as the loop stops after a close.
+
+
 async def test_failed_start_leaves_no_listener() -> None:
     free, taken = free_ports(2)
     with socket.create_server(("127.0.0.1", taken)):
         nodes = {"a": (f"127.0.0.1:{free}", ""), "b": (f"127.0.0.1:{taken}", "")}
         proxy = Proxy(nodes, {})
-        with pytest.raises(OSError, match="address already in use"):
+        with pytest.raises(OSError, match="Address already in use"):
             await proxy.start()
         assert not proxy.is_running
     socket.create_server(("127.0.0.1", free)).close()
