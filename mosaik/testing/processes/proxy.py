@@ -73,9 +73,8 @@ class Proxy:
     async def close(self) -> None:
         while self._listeners:
             self._listeners.pop().close()
-        await asyncio.sleep(
-            0
-        )  # A relay that is cancelled before its first step would close nothing.
+        # A relay that is cancelled before its first step would close nothing.
+        await asyncio.sleep(0)
         relays = list(self._relays)
         for relay in relays:
             relay.cancel()
