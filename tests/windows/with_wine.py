@@ -13,6 +13,7 @@ from mosaik.testing import (
     Process,
     assert_nothing_lost,
     assert_replicas_agree,
+    free_ports,
 )
 from tests.windows.wine import ENVIRONMENT, INTERPRETER, PYTHON
 
@@ -60,6 +61,9 @@ async def test_mixed_group_loses_nothing_through_ten_kills(tmp_path: Path) -> No
                 await more_writes()
                 await victim.kill()
                 await more_writes()
+                if victim is windows:
+                    # Wine's server keeps the port of a process that was killed while it polled it.
+                    windows.settings["network"]["listen"] = f"127.0.0.1:{free_ports(1)[0]}"
                 await victim.start(timeout=120)
                 await victim.wait_online()
         finally:
