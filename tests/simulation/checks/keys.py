@@ -64,7 +64,9 @@ class KeyChecker:
             replies[header.key[:KEY_SIZE]][index] = reply
             ledger.counts[f"keys: {'purged' if is_purged else decision.verdict}"] += 1
             ledger.require(
-                not is_purged or header.op is SessionOp.REPEAT,
+                not is_purged
+                or header.op is SessionOp.REPEAT
+                or index in model.resent_after_expiry,
                 Property.PURGED_STAYS_ERASED,
                 f"entry {index} has the arguments of entry {decision.log_index}, which were purged",
             )

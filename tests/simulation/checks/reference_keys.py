@@ -57,15 +57,22 @@ class ReferenceKeys:
     def _oldest(self, time_ms: int) -> int:
         return max(self._floor_ms, time_ms - self._limits.period_ms)
 
+    def live_use(self, header: SessionHeader, time_ms: int) -> _Use | None:
+        """Return the first use of a command's key, unless that has expired."""
+        same = self._uses_of(header)
+        return same[-1] if same and same[-1].time_ms >= self._oldest(time_ms) else None
+
+    def _uses_of(self, header: SessionHeader) -> list[_Use]:
+        key = header.key[:KEY_SIZE]
+        return [it for uses in self._slices for it in uses if it.header.key[:KEY_SIZE] == key]
+
     def decide(self, header: SessionHeader, index: int, time_ms: int) -> Decision:
         """Process the next command of a session, which has a key."""
         oldest, limits = self._oldest(time_ms), self._limits
-        key = header.key[:KEY_SIZE]
-        same = [it for uses in self._slices for it in uses if it.header.key[:KEY_SIZE] == key]
-        if same and same[-1].time_ms >= oldest:
-            if same[-1].header.key != header.key:
+        if (first := self.live_use(header, time_ms)) is not None:
+            if first.header.key != header.key:
                 return Decision(Verdict.CONFLICT, index)
-            return Decision(Verdict.KNOWN, same[-1].log_index)
+            return Decision(Verdict.KNOWN, first.log_index)
         live = [uses for uses in self._slices if uses[-1].time_ms >= oldest]
         scopes = [use.header.scope for uses in live for use in uses]
         is_scope_full = scopes.count(header.scope) >= ceil(limits.count * 3 / 10)
@@ -75,8 +82,8 @@ class ReferenceKeys:
             return Decision(Verdict.SEND_AGAIN, index)
         if not live or time_ms - live[-1][0].time_ms > limits.period_ms // 24:
             self._slices.append([])
+        self.reused += bool(self._uses_of(header))
         self._slices[-1].append(_Use(header, index, time_ms))
-        self.reused += bool(same)
         return Decision(Verdict.NEW, index)
 
     def release_last(self) -> None:

@@ -93,6 +93,8 @@ class ReferenceSessions:
         self.keys: Final = ReferenceKeys()
         self.decisions: Final[dict[int, Decision]] = {}
         self.purges: Final[list[int]] = []
+        #: The entries that send an unanswered command again, and whose key is no longer in force.
+        self.resent_after_expiry: Final = set[int]()
         self._epoch = self._horizon = 0
         #: By session: the epoch at which it began, its last use, and its highest finished number.
         self._sessions: dict[int, tuple[int, int, int]] = {}
@@ -131,6 +133,8 @@ class ReferenceSessions:
             del unanswered[sequence]
         if is_command and header.sequence in unanswered:
             self.decisions[index] = unanswered[header.sequence]
+            if self.keys.live_use(header, time_ms) is None:
+                self.resent_after_expiry.add(index)
         if not is_next or not header.key:
             return is_next
         decision = self.decisions[index] = self.keys.decide(header, index, time_ms)
