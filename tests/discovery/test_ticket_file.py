@@ -1,6 +1,5 @@
 """A node follows its ticket file, and no content of that file costs it a good ticket."""
 
-import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -119,13 +118,13 @@ async def test_rejected_ticket_is_used_once_its_key_is_known(holder: Holder) -> 
 
 
 async def test_slow_read_does_not_undo_a_reload(holder: Holder) -> None:
-    def stale(_: str) -> Ticket:
+    async def overtaken_by_a_reload(*_: object) -> Ticket:
+        holder.file.load(str(holder.path))
         return holder.first
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ticket_file, "_read_again", stale)
+        patch.setattr(ticket_file, "run_io", overtaken_by_a_reload)
         new = holder.issue()
-        asyncio.get_running_loop().call_soon(holder.file.load, str(holder.path))
         assert await holder.poll() == {new}
 
 

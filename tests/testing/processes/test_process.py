@@ -91,8 +91,9 @@ async def test_kill_reaps_process_and_is_idempotent(make: Make) -> None:
 
 @needs_posix("signals")
 async def test_stop_terminates_paused_process(make: Make) -> None:
+    # Python would miss a signal that arrives just before a call that blocks for ever.
     process = make(
-        "signal.signal(15, lambda *_: sys.exit(7)); say(event='here'); sys.stdin.readline()"
+        "signal.signal(15, lambda *_: sys.exit(7)); say(event='here')\nwhile True: time.sleep(0.01)"
     )
     await process.start()
     await process.wait_for_event("here")
