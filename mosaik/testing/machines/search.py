@@ -227,8 +227,13 @@ class Search:
             run = _Run(self._factory)
             self._run(run, self._generate(data, run))
 
-        with suppress(_Failed, _OutOfRuns, Flaky), _without_constants():
-            sequence()
+        try:
+            with suppress(_Failed, _OutOfRuns), _without_constants():
+                sequence()
+        except Flaky:
+            # A machine may use random values. But an error before any sequence must not count as a pass.
+            if not self._passed and self._failure is None:
+                raise
 
     def _generate(self, data: st.DataObject, run: _Run) -> Iterator[Any]:
         kinds = [*self._codecs, *(of for of in self._codecs if issubclass(class_in(of), Command))]

@@ -11,11 +11,12 @@ from typing import Any, Final
 from uuid import UUID, uuid4
 
 import pytest
+from hypothesis.errors import Flaky
 
 from mosaik import Local, Machine, command, query
 from mosaik._system.forks import call_in_fork
 from mosaik.testing import MachineHarness, check_machine
-from mosaik.testing.machines import comparison
+from mosaik.testing.machines import comparison, search
 from tests.planting import replaces
 from tests.platforms import needs_posix
 from tests.testing.machines.reports import code_in, report_of
@@ -74,6 +75,20 @@ def test_check_finds_ids_from_outside_the_rows_among_random_values(factory: Any)
 def test_check_without_fork_still_finds_state_in_a_local(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "fork", raising=False)
     assert "the leader changes" in report_of(LocalIds, examples=5)
+
+
+@needs_posix("fork")
+def test_check_that_ran_no_sequence_does_not_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    new_run, errors = vars(search)["_Run"], [OSError("only once")]
+
+    def failing_once(factory: Any) -> Any:
+        if errors:
+            raise errors.pop()
+        return new_run(factory)
+
+    monkeypatch.setattr(search, "_Run", failing_once)
+    with pytest.raises(Flaky):
+        check_machine(LocalIds, examples=5)
 
 
 @pytest.mark.slow
