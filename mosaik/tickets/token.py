@@ -99,7 +99,10 @@ def _convert(members: dict[str, Any], kind: type[T]) -> T:
 def decode_base64url(text: bytes) -> bytes:
     """Decode base64url (RFC 7515 §2). Refuse padding, foreign characters and non-zero trailing bits."""
     with suppress(ValueError):
-        raw = base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
+        # From Python 3.15, `urlsafe_b64decode` would warn of a stranger's "+" or "/".
+        raw = base64.b64decode(
+            text.replace(b"-", b"+").replace(b"_", b"/") + b"=" * (-len(text) % 4)
+        )
         if base64.urlsafe_b64encode(raw).rstrip(b"=") == text:
             return raw
     raise ValueError("not base64url in canonical, unpadded form")

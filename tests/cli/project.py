@@ -69,6 +69,7 @@ class Project:
             assert before in source
             source = source.replace(before, after)
         self.module = module = types.ModuleType("shop")
+        del module.__spec__  # If it is None, Python 3.15 warns as it formats a traceback.
         self._patch.setitem(sys.modules, "shop", module)
         exec(compile(source, "shop", "exec", dont_inherit=True), vars(module))
 

@@ -22,7 +22,7 @@ _WRITES: Final = (
     *("delete_range", "difference_update", "discard", "extend", "extendleft", "insert"),
     "intersection_update",
     *("move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault"),
-    *("sort", "subtract", "symmetric_difference_update", "update"),
+    *("resize", "sort", "subtract", "symmetric_difference_update", "take_bytes", "update"),
 )
 
 

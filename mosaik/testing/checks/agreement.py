@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from os.path import commonprefix
 from typing import Any, Final
 
 import msgspec
 
+from mosaik._util.text import common_prefix
 from mosaik.errors import MosaikError
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
@@ -182,7 +182,7 @@ def _format_difference(
 
 def _excerpts(texts: Sequence[str]) -> list[str]:
     """Shorten the texts. Long ones start at the first differing item."""
-    common = commonprefix(texts)  # noqa: RUF071 - these are not paths
+    common = common_prefix(texts)
     start = 0
     if any(len(each) > _MAX_SHOWN for each in texts) and ", " in common:
         start = common.rfind(", ") + 2

@@ -99,7 +99,7 @@ class Awkward(Ledger):
 
 
 async def fails(call: Any) -> None:
-    with pytest.raises(CommandFailed, match=r"^ZeroDivisionError: integer division") as raised:
+    with pytest.raises(CommandFailed, match=r"^ZeroDivisionError: .*division") as raised:
         await call
     assert ", in divide" in str(raised.value.__cause__)
 

@@ -14,7 +14,7 @@ from mosaik.state_machine.protocol.factory import create_machine
     [
         ("absent_shop:Shop", "set PYTHONPATH"),
         ("json.py:Shop", "write it as package.module:name"),
-        ("json:Shop", "write it as package.module:name"),
+        ("textwrap:Shop", "write it as package.module:name"),
         ("lacks_a_package:Shop", "correct that import"),
         ("lacks_a_name:Shop", "correct that import"),
     ],
@@ -32,7 +32,7 @@ def test_error_blames_the_path_the_name_or_an_import(
 @pytest.mark.parametrize(
     ("source", "end"),
     [
-        ("\nnote: Strr", "NameError: name 'Strr' is not defined (faulty.py, line 2)"),
+        ("\nnote = Strr", "NameError: name 'Strr' is not defined (faulty.py, line 2)"),
         ("def Shop(:", "SyntaxError: invalid syntax (faulty.py, line 1)"),
         ("def Shop():\n    return {}['url']", "KeyError: 'url' (faulty.py, line 2)"),
         ("import json\njson.lods", "has no attribute 'lods' (faulty.py, line 2)"),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from importlib.util import find_spec
+
 import pytest
 
 from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, StorageConformance
@@ -62,4 +64,5 @@ class TestLmdb(BuiltIn):
 
 
 class TestRocksdb(BuiltIn):
+    __test__ = find_spec("rocksdict") is not None  # Collecting the tests opens a store.
     backend = BackendUnderTest("rocksdb://{dir}/store")

@@ -7,11 +7,13 @@ real `__class__`, so `isinstance` holds, and it is copied, saved and returned as
 An operation that reads every element anyway runs on a real copy, which makes its answer Python's own.
 """
 
+import dataclasses
 import dis
 import operator
 import re
 import sys
 from collections.abc import Callable, MutableSequence, MutableSet
+from copy import deepcopy
 from reprlib import recursive_repr
 from types import FrameType
 from typing import Any, ClassVar, Final
@@ -32,6 +34,7 @@ _AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
     if each.opname == "BINARY_OP"
 }
 _BINARY_OP: Final = dis.opmap["BINARY_OP"]
+_ASDICT: Final[Any] = vars(dataclasses)["_asdict_inner"]
 
 
 def add_remedy(error: Exception) -> None:
@@ -120,6 +123,14 @@ class ContainerView:
 
     def __copy__(self) -> Any:
         return self.copy()
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        # From Python 3.13, `dataclasses.asdict` ignores `__class__`. It copies a view as an unknown object,
+        # which would leave the records in it unconverted. So it gets the real container for another try.
+        caller = calling_frame().f_back
+        if caller is not None and caller.f_code is _ASDICT.__code__:
+            return _ASDICT(self.copy(), caller.f_locals["dict_factory"])
+        return deepcopy(self.copy(), memo)
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         return self.copy().__reduce_ex__(max(protocol, 2))
