@@ -145,6 +145,16 @@ def test_only_the_refusal_names_old_releases() -> None:
     assert found == {("mosaik/storage/backends/lmdb/store.py", "0.9")}  # a version of LMDB
 
 
+def test_code_that_keeps_data_never_takes_an_error_for_a_missing_path() -> None:
+    """`mosaik._system.fs` has the functions to use, and says why."""
+    exempt = ("mosaik/testing/", "mosaik/pytest_plugin.py", "mosaik/_util/", "mosaik/machines/")
+    call = re.compile(r"\.(exists|is_file|is_dir)\(\)")
+    checked = (path for path in library() if not name(path).startswith(exempt))
+    assert [name(path) for path in checked if call.search(path.read_text())] == []
+    stores = (path for path in library() if name(path).startswith("mosaik/storage/"))
+    assert [name(path) for path in stores if ".glob(" in path.read_text()] == []
+
+
 def test_library_has_no_import_cycle() -> None:
     """Type-only imports and imports inside functions count too."""
     graph = grimp.build_graph("mosaik", cache_dir=None)

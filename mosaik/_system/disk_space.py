@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from mosaik._system.fs import exists
+
 #: True if a file must be as long as its memory map.
 MAPS_EXTEND_FILES: Final[bool] = os.name == "nt"
 #: ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL and ERROR_DISK_QUOTA_EXCEEDED.
@@ -25,7 +27,7 @@ class Volume(NamedTuple):
 
 def measure_volume(directory: Path) -> Volume:
     """Return the volume that holds a directory, or will once it is created."""
-    existing = next((each for each in (directory, *directory.parents) if each.exists()), directory)
+    existing = next((each for each in (directory, *directory.parents) if exists(each)), directory)
     space = shutil.disk_usage(existing)
     volume = Volume(existing.stat().st_dev, space.used + space.free, space.free)
     if sys.platform == "win32":

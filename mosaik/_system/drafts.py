@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from mosaik._system.fs import is_dir
+
 _DRAFT: Final = re.compile(r"(?P<target>.+)\.mosaik-[0-9a-f]{12}\.part")
 #: Seconds without a write after which the draft of another target is abandoned.
 _ABANDONED_AFTER: Final = 3600.0
@@ -45,7 +47,7 @@ def _last_write(draft: Path) -> float:
 
 
 def _remove(draft: Path, target: Path) -> None:
-    if draft.is_dir():
+    if is_dir(draft):
         # The rename comes first, so that a running command cannot publish what is left of it.
         shutil.rmtree(draft.rename(draft_of(target)))
     else:

@@ -1,14 +1,61 @@
-"""Directories, and whether a path still leads to what was opened."""
+"""Directories, what is at a path, and whether a path still leads to what was opened.
 
+After any error, `Path.glob` finds nothing from Python 3.13, and `Path.exists` returns False from 3.14.
+A store that cannot be reached for a moment would then pass for one that was never created. The functions
+here raise instead.
+"""
+
+import errno
+import fnmatch
 import os
+import stat
 import sys
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from mosaik._system.forks import in_forked_child, notice_fork
 from mosaik._system.syncs import sync_directory
+
+_NOTHING_THERE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+#: ERROR_NOT_READY, ERROR_INVALID_NAME and ERROR_CANT_RESOLVE_FILENAME, which Python also takes for that.
+_WINDOWS_NOTHING_THERE: Final = (21, 123, 1921)
+
+
+def exists(path: Path) -> bool:
+    return _mode_of(path) is not None
+
+
+def is_file(path: Path) -> bool:
+    return stat.S_ISREG(_mode_of(path) or 0)
+
+
+def is_dir(path: Path) -> bool:
+    return stat.S_ISDIR(_mode_of(path) or 0)
+
+
+def matching(directory: Path, pattern: str) -> list[Path]:
+    """Like `Path.glob`, but raise `OSError` if the disk fails to list the directory."""
+    with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+        names = os.listdir(directory)
+        if "/" not in pattern:
+            return [directory / name for name in fnmatch.filter(names, pattern)]
+    return [*directory.glob(pattern)]
+
+
+def _mode_of(path: Path) -> int | None:
+    """Return None if a path leads nowhere. Raise `OSError` if that is unknown."""
+    try:
+        return path.stat().st_mode
+    except OSError as error:
+        code = getattr(error, "winerror", None)
+        if error.errno in _NOTHING_THERE or code in _WINDOWS_NOTHING_THERE:
+            return None
+        raise
+    except ValueError:  # No file can have this name.
+        return None
 
 
 def make_directory(path: Path, sync: Callable[[Path], None] | None = None) -> None:
@@ -16,7 +63,7 @@ def make_directory(path: Path, sync: Callable[[Path], None] | None = None) -> No
 
     ``sync`` replaces `sync_directory`.
     """
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [each for each in (path, *path.parents) if not exists(each)]
     for each in reversed(missing):
         make_private_directory(each)
         (sync or sync_directory)(each.parent)
@@ -28,7 +75,7 @@ def make_private_directory(path: Path) -> None:
     if sys.platform == "win32":
         from mosaik._system import windows
 
-        if not path.exists():
+        if not exists(path):
             with suppress(FileExistsError):
                 windows.create_private_directory(str(path))
     path.mkdir(mode=0o700, exist_ok=True)

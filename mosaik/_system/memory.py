@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final, Literal, NamedTuple
 
+from mosaik._system.fs import exists
+
 _PROC: Final = Path("/proc")
 #: What a file that is missing, or has an unexpected form, raises.
 _UNREADABLE: Final = (OSError, ValueError, LookupError)
@@ -115,7 +117,7 @@ def _read_version_2(directory: Path) -> tuple[int, int | None]:
     Raise `ValueError` if it has neither.
     """
     files = [directory / "memory.max", directory / "memory.high"]
-    texts = [each.read_bytes().strip() for each in files if each.exists()]
+    texts = [each.read_bytes().strip() for each in files if exists(each)]
     size = min(int(text) for text in texts if text != b"max")
     counters = _read_counters(directory / "memory.stat")
     if not counters:

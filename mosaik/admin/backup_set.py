@@ -5,6 +5,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from mosaik._system.fs import is_dir, matching
 from mosaik.admin.progress import ProgressCallback, ignore_progress, warn
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
@@ -62,7 +63,7 @@ def join_backups(backups: Iterable[BackupContents]) -> BackupContents:
 
 
 def _files_in(path: Path) -> list[Path]:
-    files = sorted(path.glob("*.backup")) if path.is_dir() else [path]
+    files = sorted(matching(path, "*.backup")) if is_dir(path) else [path]
     if not files:
         raise ConfigError(
             f"{path} holds no *.backup file; name the backups themselves, or a continuous backup as "

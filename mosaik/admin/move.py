@@ -48,6 +48,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from mosaik._system.fs import is_dir
 from mosaik._system.service_manager import extending_application_timeout
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik.admin.copy import copy_logs, prepare_target, read_headers, verify_and_activate
@@ -230,7 +231,7 @@ class StoreMove:
         if target is None:
             return
         probe = probe_storage(self._target, peer=self._peer, data_dir=self._data_dir)
-        if probe is not None and probe.missing and (probe.dangling or not target.parent.is_dir()):
+        if probe is not None and probe.missing and (probe.dangling or not is_dir(target.parent)):
             missing = probe.missing if probe.dangling else f"{target.parent} does not exist"
             raise StorageUnavailable(f"{missing}; mount the volume, or create the directory")
         if source is not None and target.is_relative_to(source):

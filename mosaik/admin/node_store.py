@@ -4,6 +4,7 @@ from pathlib import Path
 
 import msgspec
 
+from mosaik._system.fs import exists
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.storage.data_dir.manifest import Manifest
@@ -99,4 +100,4 @@ def _recorded_name(backend: str, url: StorageURL, data_dir: Path) -> str:
 
 def _default_name(data_dir: Path) -> str:
     key = data_dir / KEY_NAME
-    return short(read_key_file(key, allow_group_access=True).peer) if key.exists() else ""
+    return short(read_key_file(key, allow_group_access=True).peer) if exists(key) else ""

@@ -17,6 +17,7 @@ from contextvars import copy_context
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from mosaik._system.fs import exists, is_dir
 from mosaik._system.paths import from_url_path
 from mosaik._util.loops import may_block
 from mosaik._util.threads import LastingExecutor
@@ -258,7 +259,7 @@ def search_snapshots(
     """Return the place of a log's snapshots, looking in its data directory and in the stores at ``urls``."""
     default = SnapshotFiles(store_url, keys=keys)
     places = [SnapshotFiles(store_url, url=url, keys=keys) for url in urls]
-    if not places or (default.data_dir is not None and (default.data_dir / "snapshots").is_dir()):
+    if not places or (default.data_dir is not None and is_dir(default.data_dir / "snapshots")):
         places.insert(0, default)
     if len(places) > 1 and log.snapshot is not None:
         for place in places:
@@ -279,9 +280,9 @@ def find_data_dir(store_url: str) -> Path | None:
         return None
     path = from_url_path(url.path)
     with suppress(OSError):
-        if (path.parent / "snapshots").is_dir():
+        if is_dir(path.parent / "snapshots"):
             return path.parent
-        return next((each for each in path.parents if (each / KEY_NAME).exists()), None)
+        return next((each for each in path.parents if exists(each / KEY_NAME)), None)
     return None
 
 
@@ -332,5 +333,5 @@ def _require_owner(archive: SnapshotArchive) -> None:
     store = getattr(archive.store, "inner", archive.store)
     if isinstance(store, FileSnapshotStore):
         directory = store.directory
-        existing = next(each for each in (directory, *directory.parents) if each.exists())
+        existing = next(each for each in (directory, *directory.parents) if exists(each))
         require_file_owner(StorageURL.from_path("file", existing))

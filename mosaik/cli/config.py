@@ -10,6 +10,7 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from mosaik._system.fs import is_file
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
 from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
@@ -25,7 +26,7 @@ DEFAULT_FILE: Final = "mosaik.toml"
 
 def find_config(path: str | None) -> str | None:
     """Return the configuration file to read, given the value of ``--config``."""
-    if path is None and PATH_VARIABLE not in os.environ and Path(DEFAULT_FILE).is_file():
+    if path is None and PATH_VARIABLE not in os.environ and is_file(Path(DEFAULT_FILE)):
         return DEFAULT_FILE
     return path or os.environ.get(PATH_VARIABLE)
 

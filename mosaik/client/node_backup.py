@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from mosaik._system.drafts import draft_of, remove_abandoned
+from mosaik._system.fs import exists, is_dir
 from mosaik._system.syncs import sync_output_directory
 from mosaik._util.loops import run_in_thread
 from mosaik.client.operator import Operator, find_groups
@@ -66,7 +67,7 @@ class BackupSummary(NamedTuple):
 
 def summarize(backup: Path, report: Callable[[int], None]) -> BackupSummary | None:
     """Read a file or such a directory back. Return None if its encryption key is not in use."""
-    files = sorted(backup.iterdir()) if backup.is_dir() else [backup]
+    files = sorted(backup.iterdir()) if is_dir(backup) else [backup]
     try:
         parts = [check_backup(file, report) for file in files]
     except StorageMismatch:
@@ -80,7 +81,7 @@ def summarize(backup: Path, report: Callable[[int], None]) -> BackupSummary | No
 
 
 def _begin(draft: Path, path: Path) -> None:
-    if path.exists():
+    if exists(path):
         raise StorageUnavailable(f"{path} exists already; remove it, or choose another name")
     draft.mkdir(mode=0o700)
     remove_abandoned(draft)

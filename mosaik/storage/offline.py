@@ -10,6 +10,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from shlex import quote
 
+from mosaik._system.fs import exists
 from mosaik._system.paths import from_url_path
 from mosaik._system.users import is_root, user_name
 from mosaik.errors import StorageUnavailable
@@ -44,7 +45,7 @@ def require_file_owner(
     if not url.path and data_dir is not None:
         scheme = url.scheme.rpartition("+")[2]
         path = Path(data_dir, scheme + getattr(load_plugin(scheme), "suffix", ""))
-    if not path.name or not path.exists() or (user := path.stat().st_uid) == 0:
+    if not path.name or not exists(path) or (user := path.stat().st_uid) == 0:
         return
     name = user_name(user)
     raise StorageUnavailable(

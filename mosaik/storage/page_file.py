@@ -25,7 +25,7 @@ from time import perf_counter
 from typing import Final
 
 from mosaik._system.files import open_file, read_at, write_at
-from mosaik._system.fs import make_private_directory
+from mosaik._system.fs import exists, make_private_directory
 from mosaik._system.syncs import sync_data
 from mosaik.errors import StorageError
 from mosaik.primitives.encryption import EncryptionKey
@@ -200,7 +200,7 @@ class PageFile:
         page_waits.seconds += min(perf_counter() - started, _LONGEST_WAIT)
 
     def _create(self) -> None:
-        for directory in reversed([each for each in self.path.parents if not each.exists()]):
+        for directory in reversed([each for each in self.path.parents if not exists(each)]):
             make_private_directory(directory)
         self._open(os.O_RDWR | os.O_CREAT)
 

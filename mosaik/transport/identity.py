@@ -17,7 +17,7 @@ from typing import Final, Self
 
 from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.files import open_file
-from mosaik._system.fs import HeldDirectory, make_private_directory
+from mosaik._system.fs import HeldDirectory, exists, make_private_directory
 from mosaik._system.syncs import sync_output_directory, write_synced
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
@@ -86,7 +86,7 @@ class Identity:
         directory = Path(path).absolute()
         try:
             directory.parent.mkdir(parents=True, exist_ok=True)
-            is_new = not directory.exists()
+            is_new = not exists(directory)
             make_private_directory(directory)
         except OSError as error:
             if isinstance(error, FileExistsError) and (link := Path(error.filename)).is_symlink():
@@ -147,7 +147,7 @@ class Identity:
 
 
 def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKey:
-    if path.exists() or path.is_symlink():
+    if exists(path) or path.is_symlink():
         return read_key_file(path, allow_group_access=allow_group_access)
     for leftover in path.parent.glob(f".{path.name}.*"):  # from a killed start; safe under the lock
         leftover.unlink(missing_ok=True)

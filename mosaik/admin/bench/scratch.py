@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._system.fs import exists, is_dir
 from mosaik._system.paths import from_url_path, to_url_path
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, MosaikError
@@ -77,7 +78,7 @@ class ScratchStore:
             path = from_url_path(url.path)
             if _holds_data(path):
                 raise HoldsData(url, "name an unused path on that disk")
-            parent = next(each for each in (path, *path.parents) if each.is_dir())
+            parent = next(each for each in (path, *path.parents) if is_dir(each))
         self._directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent)).resolve()
         self._undo.callback(shutil.rmtree, self._directory)
         if path is not None and not path.is_socket():
@@ -149,9 +150,9 @@ class ScratchStore:
 
 
 def _holds_data(path: Path) -> bool:
-    if path.is_dir():
+    if is_dir(path):
         return any(not name.startswith((PREFIX, "lost+found")) for name in os.listdir(path))
-    return path.exists() and path.stat().st_size > 0
+    return exists(path) and path.stat().st_size > 0
 
 
 def _close(store: Store) -> None:

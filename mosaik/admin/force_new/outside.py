@@ -11,6 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from mosaik._system.fs import matching
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import SnapshotRef
@@ -60,7 +61,7 @@ def read_mark(engine: EngineStore, group: bytes) -> Cursor | None:
     """Return the log's last position in the node's watermark, or None if that is not on this host."""
     data_dir = _data_dir(engine)
     marks: list[Cursor] = []
-    for path in data_dir.glob("*.watermark") if data_dir is not None else ():
+    for path in matching(data_dir, "*.watermark") if data_dir is not None else ():
         with suppress(StorageError):
             if (watermark := Watermark.open(path)) is not None:
                 with closing(watermark):

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from mosaik._system.fs import exists, is_dir
 from mosaik.admin.node_store import with_credentials
 from mosaik.admin.rebind import RebindResult, rebind_store
 from mosaik.cli.config import load_config, load_group, load_key
@@ -72,9 +73,9 @@ def rebind(
             "[storage] url)"
         )
     directory = Path(config.network.data_dir)
-    if not (directory / KEY_NAME).exists():
+    if not exists(directory / KEY_NAME):
         # Loading the identity would create a key, for a new node that has no log.
-        missing = "node key in" if directory.is_dir() else "data directory"
+        missing = "node key in" if is_dir(directory) else "data directory"
         raise ConfigError(
             f"there is no {missing} {directory}, so no node has run with this configuration; check "
             "[network] data_dir"

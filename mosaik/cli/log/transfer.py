@@ -8,6 +8,7 @@ from typing import Any, Final
 import click
 import msgspec
 
+from mosaik._system.fs import exists
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.copy import copy_store
 from mosaik.admin.restore import (
@@ -284,7 +285,7 @@ def restore(
             lines = [*point_lines(plan.points), f"{subject} intact. Nothing was written."]
             print_result(planned, lines, as_json=as_json)
             return
-        if data_dir is not None and not (data_dir / KEY_NAME).exists():
+        if data_dir is not None and not exists(data_dir / KEY_NAME):
             print_warning(
                 f"{data_dir} has no node key, so the store will belong to a new node; the backup is of "
                 f"node {short(original_peer)}"

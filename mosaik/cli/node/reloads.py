@@ -30,6 +30,7 @@ import msgspec
 
 from mosaik._system import local_socket
 from mosaik._system.descriptors import track_socket
+from mosaik._system.fs import is_file
 from mosaik._system.service_manager import service_manager
 
 _logger: Final = logging.getLogger("mosaik.node")
@@ -85,7 +86,7 @@ def home_of(data_dir: str | None, config_file: str | None) -> Path:
 def socket_name(home: Path) -> str:
     """Return the name of a node's socket. Raises `OSError` if its home does not exist."""
     # Containers that share a network may have one path for different directories. An editor replaces a file.
-    status = (home.parent if home.is_file() else home).stat()
+    status = (home.parent if is_file(home) else home).stat()
     identity = b"%d:%d:%b" % (status.st_dev, status.st_ino, bytes(home))
     return f"mosaik-reload-{hashlib.sha256(identity).hexdigest()[:32]}"
 

@@ -24,6 +24,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from mosaik._system.fs import exists
 from mosaik._util.loops import run_io
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
@@ -165,7 +166,7 @@ class _Search:
         if _WITHOUT_VALUES.fullmatch(name) or is_of_other:
             return True
         if path.suffix == ".lock":
-            return path.with_suffix(".watermark").exists()
+            return exists(path.with_suffix(".watermark"))
         # The snapshot store lists these names itself, and deletes its partial files.
         stored = path.name.partition(PARTIAL)[0]
         return (

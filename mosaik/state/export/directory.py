@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 from mosaik._system.drafts import draft_of, target_of
 from mosaik._system.files import open_movable
-from mosaik._system.fs import make_directory
+from mosaik._system.fs import exists, is_dir, make_directory
 from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
@@ -35,8 +35,8 @@ def check_target(directory: Path, format: str) -> None:
         )
     if format == "parquet":
         load_arrow()
-    if directory.exists() and (
-        not directory.is_dir() or not all(map(target_of, directory.iterdir()))
+    if exists(directory) and (
+        not is_dir(directory) or not all(map(target_of, directory.iterdir()))
     ):
         raise ConfigError(
             f"{directory} is not an empty directory; name a new one, so that all its files are of "

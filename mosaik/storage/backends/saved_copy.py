@@ -24,6 +24,7 @@ from collections.abc import Sequence
 from itertools import count
 from pathlib import Path
 
+from mosaik._system.fs import exists, matching
 from mosaik._system.syncs import copy_synced, rename_synced, sync_directory
 
 
@@ -37,7 +38,7 @@ class SavedCopy(ABC):
     @property
     def exists(self) -> bool:
         """Whether there is a copy that can still be restored."""
-        return self.path.exists()
+        return exists(self.path)
 
     @abstractmethod
     def create(self) -> None:
@@ -55,7 +56,7 @@ class SavedCopy(ABC):
         """Rename the copy so that it is never restored. Call this before the store is written."""
         if self.exists:
             names = (Path(f"{self.path}-{number}{suffix}") for number in count(1))
-            rename_synced(self.path, next(name for name in names if not name.exists()))
+            rename_synced(self.path, next(name for name in names if not exists(name)))
 
 
 class SavedDirectory(SavedCopy):
@@ -92,13 +93,13 @@ class SavedDirectory(SavedCopy):
 
     def _remove_staging(self) -> None:
         # The conformance kit cannot follow the descriptors that `shutil.rmtree` duplicates.
-        if self._staging.exists():
+        if exists(self._staging):
             for file in [*self._staging.iterdir()]:
                 file.unlink()
             self._staging.rmdir()
 
     def _originals(self) -> list[Path]:
-        return [file for pattern in self._patterns for file in self.path.parent.glob(pattern)]
+        return [file for pattern in self._patterns for file in matching(self.path.parent, pattern)]
 
 
 def _link_all(files: Sequence[Path], directory: Path) -> None:

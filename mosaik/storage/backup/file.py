@@ -10,6 +10,7 @@ from typing import Final
 
 from mosaik._system.drafts import draft_of, remove_abandoned
 from mosaik._system.files import open_movable
+from mosaik._system.fs import exists, is_dir
 from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.gil import sharer_of
 from mosaik._util.loops import io_executor, run_io
@@ -28,7 +29,7 @@ def backup_path(location: str | os.PathLike[str], peer: bytes) -> Path:
         raise ConfigError(
             "a backup cannot be written to standard output; name a file or a directory"
         )
-    if not target.is_dir():
+    if not is_dir(target):
         return target
     timestamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
     return target / f"mosaik-{short(peer)}-{timestamp}.backup"
@@ -45,7 +46,7 @@ async def write_backup(
     sharer = sharer_of(asyncio.get_running_loop())
     sharer.begin()  # aiofiles writes in threads.
     try:
-        if await run_io(path.parent, path.exists):
+        if await run_io(path.parent, lambda: exists(path)):
             raise _already_exists(path)
         return await _write(partial, path, pieces, report)
     except OSError as error:
@@ -101,7 +102,7 @@ def _publish(descriptor: int, partial: Path, path: Path) -> None:
         ) from error
     except OSError as error:
         # Some file systems, such as FAT, have no hard links. There a small race is unavoidable.
-        if path.exists():
+        if exists(path):
             raise _already_exists(path) from error
         partial.rename(path)
     else:

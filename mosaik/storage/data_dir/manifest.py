@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from mosaik._system.forks import ForkSafeLock
-from mosaik._system.fs import make_directory
+from mosaik._system.fs import exists, make_directory
 from mosaik._system.sharing import when_unused
 from mosaik._system.syncs import rename_synced, sync_directory, write_synced
 from mosaik._system.users import copy_owner, is_root
@@ -183,7 +183,7 @@ class Manifest:
     def is_copied(self, identity: LogIdentity) -> bool:
         """Return True from `mark_copied` until `unmark_copied`."""
         with _translate_errors(self._directory, "read"):
-            return self._mark(identity).exists()
+            return exists(self._mark(identity))
 
     def unmark_copied(self, identity: LogIdentity) -> None:
         """Remove the mark once the entry is ahead of every copy. A mark that stays does no harm."""

@@ -46,6 +46,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from mosaik._system.forks import ForkSafeLock
+from mosaik._system.fs import matching
 from mosaik._util.urls import MASK
 from mosaik.encoding.digest import short
 from mosaik.errors import (
@@ -316,7 +317,7 @@ class StoreCheck:
         own = self._probe.watermark if self._probe is not None else None
         with _lock_of(data_dir):
             for path in sorted(
-                [*data_dir.glob("*.watermark"), *data_dir.glob("*/mosaik.watermark")]
+                [*matching(data_dir, "*.watermark"), *matching(data_dir, "*/mosaik.watermark")]
             ):
                 if own is not None and path.resolve() == own.resolve():
                     continue

@@ -12,7 +12,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from mosaik._system.fs import make_directory
+from mosaik._system.fs import exists, make_directory
 from mosaik.encoding.digest import short
 from mosaik.errors import StorageUnavailable, UnexpectedStore
 from mosaik.primitives.ids import FAMILY_SIZE
@@ -27,7 +27,7 @@ class Unrestored:
 
     def groups(self) -> list[bytes]:
         with self._translate_errors():
-            names = os.listdir(self.path) if self.path.exists() else []
+            names = os.listdir(self.path) if exists(self.path) else []
         return [bytes.fromhex(name) for name in names if re.fullmatch("[0-9a-f]{64}", name)]
 
     def add(self, group: bytes) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED
+from mosaik._system.fs import exists, is_dir
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import StorageUnavailable
 from mosaik.storage.engine import Change, Engine, HasEpoch
@@ -43,7 +44,7 @@ def deleting_files(files: StoreFiles) -> Generator[Deletion]:
     def run() -> None:
         with translate_open_errors(files.url):
             for path in doomed:
-                if path.is_dir() and not path.is_symlink():
+                if is_dir(path) and not path.is_symlink():
                     shutil.rmtree(path)
                 else:
                     path.unlink()
@@ -56,7 +57,7 @@ def deleting_files(files: StoreFiles) -> Generator[Deletion]:
 
     try:
         own = [sidecars.watermark, sidecars.watermark.with_suffix(".sync-failure")]
-        doomed = [path for path in dict.fromkeys([*own, *files.contents()]) if path.exists()]
+        doomed = [path for path in dict.fromkeys([*own, *files.contents()]) if exists(path)]
         yield Deletion(files.url, run, [*doomed, sidecars.lock], sidecars.watermark not in doomed)
     finally:
         lock.release()
@@ -65,7 +66,7 @@ def deleting_files(files: StoreFiles) -> Generator[Deletion]:
 def deletion_of_logs(engine: Engine, url: str, watermark: Path | None) -> Deletion:
     """Prepare to empty, in one transaction, a store whose tables or files others may share."""
     logs = engine.logs()
-    if not logs and not (watermark and watermark.exists()):
+    if not logs and not (watermark and exists(watermark)):
         raise StorageUnavailable(NO_STORE, url=url)
 
     def run() -> None:

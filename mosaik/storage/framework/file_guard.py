@@ -36,7 +36,7 @@ from tempfile import mkdtemp
 from typing import Final, NamedTuple
 
 from mosaik._system.file_lock import FileLock
-from mosaik._system.fs import HeldDirectory, stat_if_exists
+from mosaik._system.fs import HeldDirectory, exists, is_dir, is_file, matching, stat_if_exists
 from mosaik._system.shortage import may_be_shortage
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import StorageError, StorageFull, StorageLost, UnexpectedStore
@@ -105,7 +105,7 @@ class FileGuard:
         if self._directories:
             return
         paths = [self._watermark.path.parent]
-        if self._lister is not None and self._place is not None and self._place.path.is_file():
+        if self._lister is not None and self._place is not None and is_file(self._place.path):
             paths.append(self._place.path.parent)  # It differs behind a symbolic link.
         self._never_seen = {*self._find_lost()} - {*self._sidecars}
         self._directories = [HeldDirectory(path) for path in dict.fromkeys(paths)]
@@ -122,9 +122,9 @@ class FileGuard:
             return None
         path = self._place.path
         try:
-            if path.is_dir():
+            if is_dir(path):
                 return total_size(self._engine_files(path))
-            named = {*path.parent.glob(f"{escape(path.name)}*")} - {*self._sidecars}
+            named = {*matching(path.parent, f"{escape(path.name)}*")} - {*self._sidecars}
             if path in named:
                 return total_size(filter(self._is_engine_file, named))
             # Some libraries, such as dbm, add suffixes to the path.
@@ -143,7 +143,7 @@ class FileGuard:
         if self._directories:
             try:
                 self.lost = sorted({*self.lost, *self._find_lost()})
-                self.later_copies = [each for each in self.later_copies if each.exists()]
+                self.later_copies = [each for each in self.later_copies if exists(each)]
             except OSError as error:  # That proves no loss, and the next check may succeed.
                 _logger.debug("the files of a store could not be checked: %s", error)
             if readable and self._place and not self.lost:
@@ -168,7 +168,9 @@ class FileGuard:
     def copies(self) -> list[Path]:
         """Return what rescues and recoveries have left beside the store for the operator."""
         directories = {self._watermark.path.parent, *(each.path for each in self._directories)}
-        return sorted(path for each in directories for name in _COPIES for path in each.glob(name))
+        return sorted(
+            path for each in directories for name in _COPIES for path in matching(each, name)
+        )
 
     def has_file(self, path: Path) -> bool:
         """Return True if a resolved path is one of the engine's files."""
@@ -257,7 +259,7 @@ class FileGuard:
             lost = [*self._files().keys() & lost]
         if self._lister is None and self._place is not None:
             path = self._place.path
-            has_files = bool(self._engine_files(path)) if path.is_dir() else path.exists()
+            has_files = bool(self._engine_files(path)) if is_dir(path) else exists(path)
             if self._had_files and not has_files:
                 lost.append(path)
             self._had_files = has_files
@@ -318,7 +320,7 @@ class FileGuard:
         remains = self._engine_files(parent)
         if self._place is not None and self._place.path != parent:
             # The directory is shared, and `app.db` beside the store `app` may be the application's.
-            others = {*parent.glob(f"{escape(self._place.path.name)}.*")} - {
+            others = {*matching(parent, f"{escape(self._place.path.name)}.*")} - {
                 *self._seen,
                 *self.lost,
             }

@@ -6,6 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from mosaik._system.fs import is_dir
+
 #: The size of a store with more files than this is unknown.
 MAX_FILES: Final = 100_000
 
@@ -23,7 +25,7 @@ def total_size(paths: Iterable[Path]) -> int | None:
 
 def _files_in(paths: Iterable[Path]) -> Iterator[Path]:
     for path in paths:
-        if not path.is_dir():
+        if not is_dir(path):
             yield path
             continue
         for directory, _, names in os.walk(path):

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from mosaik._system.descriptors import track_files
 from mosaik._system.file_lock import FileLock, LockHeld
-from mosaik._system.fs import make_directory
+from mosaik._system.fs import exists, is_dir, is_file, make_directory, matching
 from mosaik._system.paths import to_url_path
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
@@ -109,7 +109,7 @@ class SidecarFiles(NamedTuple):
     @property
     def exists(self) -> bool:
         """True if either file exists, as it does for every store that has been opened."""
-        return self.lock.exists() or self.watermark.exists()
+        return exists(self.lock) or exists(self.watermark)
 
 
 class StoreFiles:
@@ -138,10 +138,10 @@ class StoreFiles:
         at_target, at_link = SidecarFiles.of(self.path, layout), SidecarFiles.of(named, layout)
         if layout is not Layout.FILE or not os.path.islink(named):
             return at_target
-        if at_target.watermark.exists() or not at_link.watermark.exists():
+        if exists(at_target.watermark) or not exists(at_link.watermark):
             return at_target
-        for leftover in named.parent.glob(f"{escape(named.name)}-*"):
-            if leftover.is_file() and leftover.stat().st_size:
+        for leftover in matching(named.parent, f"{escape(named.name)}-*"):
+            if is_file(leftover) and leftover.stat().st_size:
                 raise StorageUnavailable(
                     f"the store was moved without {leftover}, which may hold acknowledged entries; move "
                     f"that file to {self.path}{leftover.name.removeprefix(named.name)}",
@@ -150,9 +150,9 @@ class StoreFiles:
         return at_link
 
     def _engine_files(self) -> list[Path]:
-        if not self.path.is_dir():
+        if not is_dir(self.path):
             return [self.path]
-        found = [each for pattern in self._patterns for each in self.path.glob(pattern)]
+        found = [each for pattern in self._patterns for each in matching(self.path, pattern)]
         return [each for each in found if each not in self.sidecars]
 
     def contents(self) -> list[Path]:
@@ -161,7 +161,7 @@ class StoreFiles:
             return sorted(each for each in self._engine_files() if each.suffix != ".rescued")
         name = escape(self.path.name)
         endings = ("", "-wal", "-shm", "-journal", "-wal.copying", "-wal.damaged*")
-        return [each for ending in endings for each in self.path.parent.glob(name + ending)]
+        return [each for ending in endings for each in matching(self.path.parent, name + ending)]
 
     def prepare(self) -> None:
         """Create the directory. Refuse a foreign database, which opening would modify or even delete."""
@@ -170,7 +170,7 @@ class StoreFiles:
         if sidecars.exists:
             return
         for each in self._engine_files():
-            if each.is_file() and each.stat().st_size:
+            if is_file(each) and each.stat().st_size:
                 raise StorageUnavailable(
                     f"{each.name} does not belong to a store of mosaik: neither "
                     f"{sidecars.lock.name} nor {sidecars.watermark.name} is next to it; choose "
@@ -183,7 +183,7 @@ class StoreFiles:
 
     def lock_existing(self) -> StoreLock:
         """Lock the store, or raise `StorageUnavailable` if there is none."""
-        if not self.path.exists():
+        if not exists(self.path):
             raise StorageUnavailable("there is no store", url=self.url)
         if not self.sidecars.exists:
             raise StorageUnavailable(
@@ -197,16 +197,16 @@ class StoreFiles:
         located = StorageURL.from_path(self._scheme, self._named, url.query)
         probe = Probe(location_of(located), watermark=self.sidecars.watermark)
         with translate_open_errors(located.text()):
-            if not self.path.exists():
+            if not exists(self.path):
                 return probe_missing_path(probe, self._named)
-            empty = not (self._engine_files() if self.path.is_dir() else self.path.stat().st_size)
+            empty = not (self._engine_files() if is_dir(self.path) else self.path.stat().st_size)
         return probe._replace(missing=f"{self._named} is empty") if empty else probe
 
 
 def probe_missing_path(probe: Probe, path: Path) -> Probe:
     """Complete the probe of a store whose path does not exist."""
     for link in (path, *path.parents):
-        if link.is_symlink() and not link.exists():
+        if link.is_symlink() and not exists(link):
             reason = f"{link} is a symbolic link to {link.readlink()}, which does not exist"
             return probe._replace(missing=reason, dangling=True)
     return probe._replace(missing=f"{path} does not exist")

@@ -44,6 +44,7 @@ from pathlib import Path
 
 import msgspec
 
+from mosaik._system.fs import exists, matching
 from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import copy_synced, rename_synced
 from mosaik.encoding.digest import short
@@ -90,11 +91,13 @@ def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Pa
     if blob is None:
         return
     current = _header_of(path)
-    if current is None and path.exists():
+    if current is None and exists(path):
         return  # The file is unreadable. The next attempt to open it reports why.
     store = store_metadata_codec.decode(blob, url=url).store
     scheme = path.name.partition("-")[0]
-    headers = [(_header_of(each), each) for each in path.parent.glob(f"{scheme}-*{path.suffix}")]
+    headers = [
+        (_header_of(each), each) for each in matching(path.parent, f"{scheme}-*{path.suffix}")
+    ]
     candidates = [(header, each) for header, each in headers if header and header.store == store]
     if not candidates:
         return  # Keep the file at `path`: it may describe this same location before it was emptied.

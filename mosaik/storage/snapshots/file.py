@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 import aiofiles
 
 from mosaik._system.files import open_movable
-from mosaik._system.fs import make_directory
+from mosaik._system.fs import exists, make_directory
 from mosaik._system.syncs import rename_synced, sync_directory, sync_file
 from mosaik._util.loops import io_executor, run_io, run_to_completion
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
@@ -106,7 +106,7 @@ class FileSnapshotStore:
 
     def _prepare_directory(self) -> None:
         if self._must_exist:
-            if not self.directory.exists():
+            if not exists(self.directory):
                 raise self._missing_directory()
             return
         make_directory(self.directory)

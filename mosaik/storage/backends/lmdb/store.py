@@ -61,6 +61,7 @@ from mosaik._system.descriptors import close_on_exec
 from mosaik._system.disk_space import MAPS_EXTEND_FILES, allocated_size, means_disk_full
 from mosaik._system.file_lock import EngineLock
 from mosaik._system.files import write_at
+from mosaik._system.fs import exists
 from mosaik._system.syncs import rename_synced, rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.adapter.hooks import HookEngine
@@ -209,7 +210,7 @@ class LmdbLogStore(LogStore[C_contra]):
         except self.__lmdb.InvalidError:
             # A power failure during creation leaves at most two incomplete pages. Such a file can
             # be replaced, unless a watermark shows that the store was used.
-            used = (self.__path / "mosaik.watermark").exists()
+            used = exists(self.__path / "mosaik.watermark")
             if used or self.__data.stat().st_size > 2 * min(PAGESIZE, _LARGEST_PAGE):
                 raise
             self.__data.unlink()

@@ -40,6 +40,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from mosaik._system.fs import exists, is_file, matching
 from mosaik._system.shortage import is_shortage
 from mosaik._system.syncs import rename_synced, write_synced
 from mosaik.errors import CorruptEntry
@@ -78,12 +79,12 @@ def save_files(directory: Path) -> None:
 
 def _was_used(directory: Path) -> bool:
     # The watermark is created before the first write is acknowledged.
-    return (directory / "mosaik.watermark").exists()
+    return exists(directory / "mosaik.watermark")
 
 
 def require_current_file(directory: Path, url: str) -> None:
     """Refuse a used store that RocksDB would take for an empty directory."""
-    if _was_used(directory) and not (directory / "CURRENT").exists():
+    if _was_used(directory) and not exists(directory / "CURRENT"):
         reason = f"RocksDB's file CURRENT is missing; put it back, {ROCKSDB_REMEDY}"
         raise CorruptEntry(0, reason, url=url)
 
@@ -136,7 +137,7 @@ def has_leftovers(directory: Path) -> bool:
     All files share one sequence of numbers, and a flush first starts a new log.
     """
     logs, oldest = _logs_and_oldest_live(directory)
-    tables = [int(path.stem) for path in directory.glob("*.sst") if path.stem.isdecimal()]
+    tables = [int(path.stem) for path in matching(directory, "*.sst") if path.stem.isdecimal()]
     return [*logs] != [oldest] and max(tables, default=0) > oldest
 
 
@@ -147,7 +148,9 @@ def release_saved_files(directory: Path, sequence: int, url: str) -> None:
     acknowledged. The copy is then kept, under a name that the node's status reports. More are refused.
     """
     saved = saved_files(directory)
-    later = sorted(it.name for it in saved.path.glob("*.sst") if _largest_sequence(it) > sequence)
+    later = sorted(
+        it.name for it in matching(saved.path, "*.sst") if _largest_sequence(it) > sequence
+    )
     if len(later) > 1:
         raise CorruptEntry(
             0,
@@ -190,7 +193,7 @@ def require_consecutive_logs(directory: Path, url: str) -> None:
 
 def _logs_and_oldest_live(directory: Path) -> tuple[dict[int, Path], int]:
     files = [*_record_files(directory)]
-    if not files or not files[0].is_file():
+    if not files or not is_file(files[0]):
         return {}, 0
     logs = {int(path.stem): path for path in files[1:] if path.stem.isdecimal()}
     return logs, wal.oldest_live_log(files[0].read_bytes())
@@ -205,12 +208,12 @@ def _record_files(directory: Path) -> Iterator[Path]:
             raise
         return
     yield directory / Path(name).name
-    yield from sorted(directory.glob("*.log"), key=lambda path: (len(path.name), path.name))
+    yield from sorted(matching(directory, "*.log"), key=lambda path: (len(path.name), path.name))
 
 
 def remove_options_files(directory: Path) -> None:
     """Delete the OPTIONS files that earlier opens wrote."""
-    for path in directory.glob("OPTIONS-*"):
+    for path in matching(directory, "OPTIONS-*"):
         # If the directory is not writable, RocksDB fails next and reports that.
         with suppress(OSError):
             path.unlink()
@@ -220,7 +223,9 @@ def truncate_torn_batch(directory: Path) -> bool:
     """Cut a torn last batch off the newest write-ahead log, and return whether there was one."""
     # Skip empty logs: a crash during an open can leave one after the torn log.
     logs = [
-        path for path in directory.glob("*.log") if path.stem.isdecimal() and path.stat().st_size
+        path
+        for path in matching(directory, "*.log")
+        if path.stem.isdecimal() and path.stat().st_size
     ]
     if not logs:
         return False

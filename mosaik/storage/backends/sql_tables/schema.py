@@ -29,6 +29,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
 from sqlalchemy.schema import CreateTable
 
+from mosaik._system.fs import exists
 from mosaik.errors import StorageMismatch, StorageUnavailable
 
 #: The maximum length of a store's name on a server, in characters.
@@ -187,7 +188,7 @@ def migrations() -> Path:
     """Return the directory of the migration scripts."""
     package = Path(__file__).resolve().parents[3]
     for candidate in (package / "migrations", package.parent / "migrations"):
-        if (candidate / "env.py").exists():
+        if exists(candidate / "env.py"):
             return candidate
     raise StorageUnavailable("the migration scripts are missing; reinstall mosaik-raft")
 

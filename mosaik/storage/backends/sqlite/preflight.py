@@ -29,6 +29,7 @@ from tempfile import mkdtemp
 from typing import Final, NamedTuple
 
 from mosaik._system.files import SQLITE_VFS_WITHOUT_LOCKS
+from mosaik._system.fs import is_file, matching
 from mosaik._system.syncs import copy_synced, sync_directory
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.encryption import keys_in_use, require_key
@@ -59,8 +60,6 @@ _SEGMENTS_AFTER: Final = """
     WHERE log = ? AND first > ? AND typeof(first) = 'integer' AND typeof(entries) = 'blob'"""
 _METAS: Final = """
     SELECT log, record FROM mosaik_meta WHERE typeof(log) = 'blob' AND typeof(record) = 'blob'"""
-#: The last one stands for a missing table.
-_UNREADABLE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
 
 
 class _Log(NamedTuple):
@@ -114,13 +113,13 @@ class _View:
         return expected <= index
 
     def has_corrupt_segment_after(self, group: bytes, old: _Log) -> bool:
-        """Return whether a segment is corrupt that the log did not have in an older state."""
+        """Return whether a segment that the log did not have in an older state is corrupt or unreadable."""
         values = group, old.newest_segment
         with _ignoring_corruption(), closing(self._driver.execute(_SEGMENTS_AFTER, values)) as rows:
             return any(
                 first > old.end and not self._is_valid(group, first, blob) for first, blob in rows
             )
-        return False
+        return True
 
     def _is_valid(self, group: bytes, first: int, stored: bytes) -> bool:
         if self.key_ids:
@@ -172,6 +171,13 @@ def mismatched(database: Path, suffix: str, url: str) -> CorruptEntry:
     )
 
 
+def is_corruption(error: sqlite3.Error) -> bool:
+    """Newer versions of SQLite report a short read if a large row continues beyond the end of the file."""
+    code = getattr(error, "sqlite_errorcode", 0)
+    is_cut_off = code == sqlite3.SQLITE_IOERR_SHORT_READ
+    return is_cut_off or code & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+
+
 def _is_shortened(group: bytes, alone: _View, merged: _View) -> bool:
     old, new = alone.logs[group], merged.logs.get(group)
     if new is None:
@@ -205,8 +211,8 @@ def _continues(alone: _View, merged: _View) -> bool:
 
 
 def _keep_copy(database: Path) -> None:
-    copies = [each / database.name for each in database.parent.glob("*.rescued")]
-    if any(each.is_file() and filecmp.cmp(each, database, shallow=False) for each in copies):
+    copies = [each / database.name for each in matching(database.parent, "*.rescued")]
+    if any(is_file(each) and filecmp.cmp(each, database, shallow=False) for each in copies):
         return  # An open that fails later on may be repeated without end.
     directory = Path(mkdtemp(".rescued", "mosaik-", database.parent))
     try:
@@ -232,5 +238,6 @@ def _ignoring_corruption() -> Generator[None]:
         with suppress(CorruptEntry, UnicodeDecodeError):
             yield
     except sqlite3.Error as error:
-        if getattr(error, "sqlite_errorcode", 0) & 0xFF not in _UNREADABLE:
+        lacks_table = getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_ERROR
+        if not (lacks_table or is_corruption(error)):
             raise

@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED
+from mosaik._system.fs import exists
 from mosaik._system.syncs import copy_synced, rename_synced, sync_directory
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.saved_copy import SavedCopy
@@ -103,7 +104,7 @@ def require_database(database: Path, url: str) -> None:
     """Refuse a WAL without its database. SQLite would create a new database and delete the WAL."""
     wal = database.with_name(f"{database.name}-wal")
     # A new store, which has no watermark yet, may find the leftover WAL of a deleted one.
-    was_used = database.with_name(f"{database.name}.watermark").exists()
+    was_used = exists(database.with_name(f"{database.name}.watermark"))
     if _file_size(wal) and not _file_size(database) and was_used:
         raise CorruptEntry(
             0,

@@ -31,7 +31,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from mosaik._system.fs import make_directory
+from mosaik._system.fs import exists, make_directory
 from mosaik._system.prctl import IS_LINUX
 from mosaik._system.syncs import rename_synced, sync_directory, write_synced
 from mosaik.errors import MosaikError, StorageFull
@@ -82,10 +82,10 @@ class SyncFailure:
     def load(self) -> None:
         """Find out whether the store is untrusted. Call this before its first write."""
         if (revision := _failed.get(self._key)) is None:
-            if self.directory is None or not self.directory.exists():
+            if self.directory is None or not exists(self.directory):
                 return
             path = self.directory / _PROVISIONAL
-            revision = path.read_text(errors="replace") if path.exists() else ""
+            revision = path.read_text(errors="replace") if exists(path) else ""
         is_safe = Capability.SYNC_FAILURE_SAFE in self._capabilities
         if is_safe or (revision and revision == self._revision()):
             self.remove()
@@ -97,7 +97,7 @@ class SyncFailure:
         """Create the directory again if it was deleted. If so, return True: the logs must be saved again."""
         if not self.is_untrusted or self.directory is None:
             return False
-        if all((self.directory / group.hex()).exists() for group in self._saved):
+        if all(exists(self.directory / group.hex()) for group in self._saved):
             return False
         make_directory(self.directory)
         self._saved.clear()
@@ -105,7 +105,7 @@ class SyncFailure:
 
     def remove(self) -> None:
         """Trust the store again."""
-        if self.directory is not None and self.directory.exists():
+        if self.directory is not None and exists(self.directory):
             shutil.rmtree(self.directory)
             sync_directory(self.directory.parent)
         _failed.pop(self._key, None)
@@ -138,7 +138,7 @@ class SyncFailure:
     def acknowledged(self, stored: LogMetadata, mark: Mark) -> LogSlot | None:
         """Return a log as it was last acknowledged; None if that was not saved or a tool has replaced it."""
         path = self.directory / stored.identity.group.hex() if self.directory else None
-        if path is None or not path.exists():
+        if path is None or not exists(path):
             return None
         saved = log_metadata_codec.decode(path.read_bytes(), url=self._url)
         if saved.hard_state.store != stored.hard_state.store:
