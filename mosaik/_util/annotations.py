@@ -11,4 +11,4 @@ def annotated_names(cls: type) -> Collection[str]:
 
         return get_annotations(cls, format=Format.FORWARDREF)
     else:
-        return vars(cls).get("__annotations__", ())
+        return [*vars(cls).get("__annotations__", ())]
