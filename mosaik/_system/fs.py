@@ -38,7 +38,9 @@ def is_dir(path: Path) -> bool:
 
 def matching(directory: Path, pattern: str) -> list[Path]:
     """Like `Path.glob`, but raise `OSError` if the disk fails to list the directory."""
-    with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+    if not is_dir(directory):
+        return []
+    with suppress(FileNotFoundError, PermissionError):
         names = os.listdir(directory)
         if "/" not in pattern:
             return [directory / name for name in fnmatch.filter(names, pattern)]
