@@ -1,6 +1,6 @@
 # Build mosaik's image first. Then, from the repository's root:
 #   docker build -f deploy/orders/Dockerfile -t orders:1 examples/orders
-FROM mosaik:0.14.0
+FROM mosaik:0.15.0.dev0
 
 USER 0
 # Pin these in your own application.

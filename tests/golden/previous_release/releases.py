@@ -17,8 +17,8 @@ from bench.commits import install
 from bench.report import ROOT
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 
-#: The commit of the previous release, 0.13.0, which the clone must have.
-PREVIOUS: Final = "3ef6f40c1fe322a28f8fe121a067c33bf17eead6"
+#: The commit of the previous release, 0.14.0, which the clone must have.
+PREVIOUS: Final = "6832ee29719c75ecb234cd7775e1b04dc7742a85"
 #: The versions of the bond protocol that it speaks.
 _PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=8)
 

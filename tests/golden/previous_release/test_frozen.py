@@ -7,28 +7,12 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, RepairResponse, StatusReply
-from mosaik.services.backup.bucket.run_format import RunHeader
-from mosaik.services.server.operator_protocol import OperatorRequest
-from mosaik.services.server.wire import Requests
-from mosaik.services.status import GroupReport
-from mosaik.storage.backup.format import BackupHeader
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {
-    BackupHeader: [", clock_offset_ms=None"],
-    RunHeader: [", clock_offset_ms=0"],
-    StatusReply: [", backup=None, notices=[], backend=None, log_bytes=None"],
-    HandshakeStart: [", records_defaults=False"],
-    HandshakeEnd: [", records_defaults=False"],
-    RepairResponse: [", is_restored=False"],
-    Requests: [", relied=bytes[0]"],
-    OperatorRequest: ["knows_notices=False"],
-    GroupReport: [", backend=None, log_bytes=None", ", size=None"],  # Of its members and its log.
-}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {}
 
 
 def begins_with(new: Any, old: Any) -> bool:
