@@ -57,7 +57,7 @@ from mosaik.errors import (
     VersionNotInForce,
     WrongKey,
 )
-from mosaik.schema.calls.pack import Pack
+from mosaik.primitives.pack import Pack
 
 #: The default seconds for which a row is retried. An import should outlast several elections.
 ROW_TIMEOUT: Final = 60.0

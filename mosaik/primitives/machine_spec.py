@@ -31,7 +31,7 @@ class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
             no longer applies.
         schema: The commands of that version of a plain `StateMachine`. It is empty for a `Machine`.
         protocol: The version of the bond protocol that every member speaks, or 0 if none is recorded.
-        contents: The JSON document that describes a `Machine`; see `mosaik.schema.spec`.
+        contents: The JSON document that describes a `Machine`; see `mosaik.machines.schema.spec`.
             It is empty for a plain `StateMachine`.
     """
 

@@ -13,8 +13,8 @@ from mosaik.machines.machine.cells import CellCodec, find_header
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.schema.spec import contents_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.spec import contents_of
 from mosaik.state.declared import Mask, Masks
 from mosaik.state.values import NoValue, StandIns
 

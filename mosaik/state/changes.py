@@ -20,10 +20,10 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffec
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT
 from mosaik.machines.machine.tasks.commands import FinishRun
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.pack import PACK_PREFIX, calls_in
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
-from mosaik.schema.calls.names import NAME_FIELD
-from mosaik.schema.calls.pack import PACK_PREFIX, calls_in
 from mosaik.state.attributes import Attributes
 from mosaik.state.declared import Masks
 from mosaik.state.replay import Replay, effects_of

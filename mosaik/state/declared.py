@@ -7,9 +7,9 @@ from typing import Any, Final
 from mosaik.encoding.masking import Declared, Masked, Parts, masked
 from mosaik.encoding.text_classes import SECRET
 from mosaik.encoding.text_form import SECRET_LABEL
-from mosaik.schema.calls import tree
-from mosaik.schema.contents import SpecContents
-from mosaik.schema.model import (
+from mosaik.machines.schema.calls import tree
+from mosaik.machines.schema.contents import SpecContents
+from mosaik.machines.schema.model import (
     Alternative,
     Attribute,
     ClassKind,
@@ -21,7 +21,7 @@ from mosaik.schema.model import (
     bound_type,
     tag_of,
 )
-from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state.values import Record
 
 Mask = Callable[[Any], Any]

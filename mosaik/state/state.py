@@ -10,8 +10,8 @@ import msgspec
 
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import ConfigError
-from mosaik.schema.model import Container, Field, Index, Schema, spell, tag_of
-from mosaik.schema.renames import renamed_schema
+from mosaik.machines.schema.model import Container, Field, Index, Schema, spell, tag_of
+from mosaik.machines.schema.renames import renamed_schema
 from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.export.directory import write_directory
 from mosaik.state.text import key_matcher

@@ -12,9 +12,9 @@ import pytest
 from pydantic import BaseModel, Field
 
 from mosaik import Machine, command
-from mosaik.encoding.computed_defaults import find_computation
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.replication import default_edits
+from mosaik.machines.schema.computed_defaults import find_computation
 from mosaik.testing import MachineHarness
 from tests.planting import edits
 

@@ -24,9 +24,9 @@ import pydantic
 import pytest
 
 from mosaik import ConfigError, Machine, Table, command
-from mosaik.encoding import constant_defaults
-from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import RecordField, fields_of
+from mosaik.machines.schema import constant_defaults
+from mosaik.machines.schema.constant_defaults import constant_default
 from mosaik.testing import MachineHarness
 from tests.planting import returns
 

@@ -19,10 +19,10 @@ from mosaik.cli.schema.file import SchemaFile
 from mosaik.client.parent_node import _ParentNode
 from mosaik.encoding.wire_type import DequeBox, TupleBox
 from mosaik.machines.machine.sweeps.store import Sweep
+from mosaik.machines.schema.contents import SpecContents
 from mosaik.primitives.entry import InternalCommand
+from mosaik.primitives.pack import Pack
 from mosaik.replica.telemetry.resource_reports import ResourceReport
-from mosaik.schema.calls.pack import Pack
-from mosaik.schema.contents import SpecContents
 from mosaik.services.operations.recorded_schema import RecordedSchema
 from mosaik.services.operations.timers import TimerReport
 from mosaik.storage.data_dir.manifest import ManifestEntry, MoveRecord

@@ -55,5 +55,5 @@ LABELS: Final = {
     "mosaik.streams.wire.FROM_PRODUCER": "stream.from producer",
     "mosaik.streams.wire.SUBSCRIBE": "stream.subscribe",
     "mosaik.replica.calls.tracing.offers_codec": "trace offers",
-    "mosaik.schema.calls.reliance.relied_codec": "relied defaults",
+    "mosaik.machines.schema.calls.reliance.relied_codec": "relied defaults",
 }

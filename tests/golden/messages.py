@@ -23,9 +23,9 @@ from mosaik.encoding.codec import Codec
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffects
 from mosaik.machines.machine.tasks.store import TaskState
+from mosaik.primitives import pack
 from mosaik.primitives.testimony import Testimony
 from mosaik.replica.apply.task_reports import TaskReport
-from mosaik.schema.calls import pack
 from mosaik.services.purge.progress import PurgeReport
 from mosaik.services.status import GroupReport, SnapshotReport
 from mosaik.state_machine.values import classes

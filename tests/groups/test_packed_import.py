@@ -46,8 +46,8 @@ from mosaik.machines.machine.indexes.keeper import IndexKeeper
 from mosaik.machines.machine.replication.leader import tip
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.machine.views.elements import Elements
+from mosaik.primitives.pack import PACK_NAME, Pack, encode_pack
 from mosaik.replica.requests.command_codec import CommandCodec
-from mosaik.schema.calls.pack import PACK_NAME, Pack, encode_pack
 from mosaik.state import StateReader
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.groups.upgrades.rollout import NEW, rollout

@@ -30,7 +30,7 @@ from mosaik.groups.importing import ROW_TIMEOUT
 from mosaik.machines import StateMachine
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
-from mosaik.schema.calls.pack import Pack
+from mosaik.primitives.pack import Pack
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.state_machine import internals_of
 

@@ -30,14 +30,14 @@ from mosaik.encoding.masking import MASK, Masked
 from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.machine.tasks.commands import FinishRun
+from mosaik.machines.schema.spec import contents_of, require_well_formed, revision_of
+from mosaik.machines.schema.spec_changes import describe_spec_changes
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.membership import configuration_codec
+from mosaik.primitives.pack import PACK_NAME
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
-from mosaik.schema.calls.names import NAME_FIELD
-from mosaik.schema.calls.pack import PACK_NAME
-from mosaik.schema.spec import contents_of, require_well_formed, revision_of
-from mosaik.schema.spec_changes import describe_spec_changes
 from mosaik.state.attributes import Attributes
 from mosaik.state.changes import RowChange, touched_by
 from mosaik.state.declared import Masks

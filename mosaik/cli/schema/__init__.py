@@ -21,13 +21,13 @@ from mosaik.cli.schema.check import (
 from mosaik.cli.schema.file import describe_machine, format_file, read_file
 from mosaik.client.operator import Operator, fetch_misfit, fetch_schema
 from mosaik.errors import ConfigError
+from mosaik.machines.schema.contents import EncodedDefaults
+from mosaik.machines.schema.spec import with_defaults
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.replica.apply.kind import MachineKind
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.schema.change import SchemaChange, Verdict
-from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.spec import with_defaults
 from mosaik.state_machine.protocol.factory import create_machine
+from mosaik.state_machine.protocol.schema_change import SchemaChange, Verdict
 
 #: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
 _NOT_COMPARED: Final = 2

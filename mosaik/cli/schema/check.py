@@ -11,12 +11,17 @@ from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
+from mosaik.machines.schema.calls.retired import recorded_calls
+from mosaik.primitives.call_names import TASK_PREFIX, describe_call
 from mosaik.primitives.machine_spec import MachineSpec, Schema
 from mosaik.replica.apply.kind import MachineKind
-from mosaik.schema.calls.names import TASK_PREFIX, describe_call
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.change import SchemaChange, Verdict, describe_refusals, needs_mark
 from mosaik.services.operations.recorded_schema import RecordedSchema
+from mosaik.state_machine.protocol.schema_change import (
+    SchemaChange,
+    Verdict,
+    describe_refusals,
+    needs_mark,
+)
 
 #: What an edited default applies to.
 _SCOPES: Final = {

@@ -13,12 +13,12 @@ import msgspec
 from mosaik.cli.schema.defaults import describe_defaults
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.base import runner_of
+from mosaik.machines.schema.contents import SpecContents
+from mosaik.machines.schema.model import Container, Schema, tag_of
+from mosaik.machines.schema.spec import require_well_formed, with_contents
+from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.primitives.machine_spec import MachineSpec, MachineVersion
 from mosaik.replica.apply.kind import MachineKind
-from mosaik.schema.contents import SpecContents
-from mosaik.schema.model import Container, Schema, tag_of
-from mosaik.schema.spec import require_well_formed, with_contents
-from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 
 FORMAT: Final = 2
 MAX_FILE_BYTES: Final = 8 << 20

@@ -7,8 +7,8 @@ from typing import Final
 
 from mosaik.encoding.masking import masked_error
 from mosaik.errors import FrameTooLarge
+from mosaik.primitives.call_names import NO_NAME
 from mosaik.replica.port import CorePort
-from mosaik.schema.calls.names import NO_NAME
 from mosaik.state_machine.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")

@@ -11,12 +11,12 @@ from mosaik.errors import (
     OutcomeUnknown,
     VersionNotInForce,
 )
+from mosaik.primitives.pack import PACK_PREFIX
 from mosaik.primitives.session_header import command_of
 from mosaik.replica.calls.encoded_result import EncodedResult
 from mosaik.replica.sessions.idempotency import KeysFull
 from mosaik.replica.sessions.session_table import CachedResult, Deferred, Skipped
 from mosaik.replica.telemetry.activity import Counters
-from mosaik.schema.calls.pack import PACK_PREFIX
 from mosaik.state_machine.values.result_codec import is_error
 
 #: Any other result is that of a command which has taken effect.

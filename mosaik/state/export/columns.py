@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from mosaik.schema.model import Alternative, ClassKind, Constant, Container, Type, tag_of
+from mosaik.machines.schema.model import Alternative, ClassKind, Constant, Container, Type, tag_of
 from mosaik.state.export.plain import COLLECTIONS, Plain, json_scalar
 from mosaik.state.values import Record
 

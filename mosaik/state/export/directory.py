@@ -16,7 +16,7 @@ from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
-from mosaik.schema.model import Schema, tag_of
+from mosaik.machines.schema.model import Schema, tag_of
 from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.export.formats import WRITERS, Writer, find_formula_headings, find_formulas
 from mosaik.state.export.plain import Plain

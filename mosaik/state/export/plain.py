@@ -14,8 +14,7 @@ import msgspec
 
 from mosaik.encoding.clocks import show_clock
 from mosaik.encoding.wire_type import TAG_FIELD
-from mosaik.primitives.ids import Digest
-from mosaik.schema.model import (
+from mosaik.machines.schema.model import (
     ANY,
     ClassKind,
     Container,
@@ -24,7 +23,8 @@ from mosaik.schema.model import (
     Type,
     bound_type,
 )
-from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.primitives.ids import Digest
 from mosaik.state.values import EnumMember, Record
 
 #: The name of the column that holds the key of a row. No model can have such a field.

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
-from mosaik.schema.model import ANY, Container, Type
+from mosaik.machines.schema.model import ANY, Container, Type
 from mosaik.state.attributes import Attributes
 from mosaik.state.export.columns import Column, Heading
 from mosaik.state.export.plain import (

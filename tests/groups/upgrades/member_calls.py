@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mosaik.schema.spec import revision_of
+from mosaik.machines.schema.spec import revision_of
 from tests.support.members import Member, Members
 from tests.support.probes import applier_of, replica_of
 from tests.waiting import until

@@ -9,7 +9,7 @@ from mosaik.errors import AdditionNotInForce
 from tests.client.processes import ClientProcess, Clients, with_clients
 from tests.coordination.cluster import Cluster
 from tests.groups.upgrades.shop import EDITS, SOURCE
-from tests.schema.calls.support import release
+from tests.machines.schema.calls.support import release
 from tests.simulation.world.node import SimNode
 
 OLD, NEW = release(SOURCE), release(SOURCE, *EDITS)

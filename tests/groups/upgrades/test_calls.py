@@ -21,7 +21,7 @@ from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
 from tests.groups.upgrades.rollout import NEW, OLD, UNTIL_TIMER, assert_refused, rollout
 from tests.groups.upgrades.shop import EDITS, SOURCE
-from tests.schema.calls.support import release
+from tests.machines.schema.calls.support import release
 from tests.simulation.world.node import SimNode
 from tests.support.probes import counters_of
 

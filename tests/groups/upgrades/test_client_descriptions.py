@@ -8,9 +8,9 @@ import pytest
 from mosaik.client import schemas
 from mosaik.errors import GroupMismatch, VersionNotInForce
 from tests.groups.upgrades.rollout import rollout
+from tests.machines.schema.calls.support import release
+from tests.machines.schema.sized_releases import large_release
 from tests.planting import returns
-from tests.schema.calls.support import release
-from tests.schema.sized_releases import large_release
 
 SOURCE = """
 Speed = enum.Enum("Speed", "SLOW FAST")

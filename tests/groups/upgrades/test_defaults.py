@@ -11,8 +11,8 @@ from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.pending_defaults import set_usage_flags
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.replication import spec_builder
+from mosaik.machines.schema.contents import EncodedDefaults
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.schema.contents import EncodedDefaults
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import attribute, field, release, version

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
+from mosaik.machines.schema.contents import EncodedDefaults
+from mosaik.machines.schema.model import Attribute, Container, Reference, Schema
+from mosaik.machines.schema.spec import contents_of, require_well_formed, with_contents
 from mosaik.primitives.ids import PeerId
 from mosaik.replica.apply.versions.rollout import Rollout
-from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.model import Attribute, Container, Reference, Schema
-from mosaik.schema.spec import contents_of, require_well_formed, with_contents
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 

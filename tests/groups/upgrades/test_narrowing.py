@@ -12,11 +12,11 @@ from mosaik.machines.machine.evaluation import workspace
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.evaluation.workspace import Workspace
-from mosaik.schema import compare, renames
-from mosaik.schema.change import Verdict
-from mosaik.schema.history import History
-from mosaik.schema.model import Attribute, Schema
-from mosaik.schema.verdicts import judge
+from mosaik.machines.schema import compare, renames
+from mosaik.machines.schema.history import History
+from mosaik.machines.schema.model import Attribute, Schema
+from mosaik.machines.schema.verdicts import judge
+from mosaik.state_machine.protocol.schema_change import Verdict
 from tests.groups.upgrades.class_edits import declared
 from tests.groups.upgrades.harness_calls import Harness, deploy, read, run, started
 from tests.groups.upgrades.indexes import BY_CENTS, UNIQUE

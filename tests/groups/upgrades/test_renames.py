@@ -9,12 +9,12 @@ import pytest
 
 from mosaik import IdempotencyConflict, Unknown
 from mosaik.errors import ConfigError
-from mosaik.schema.calls.retired import recorded_calls
+from mosaik.machines.schema.calls.retired import recorded_calls
 from mosaik.state_machine.protocol.state_machine import result_codec_of
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
 from tests.groups.upgrades.rollout import UNTIL_TIMER, rollout
-from tests.schema.calls.support import release
+from tests.machines.schema.calls.support import release
 
 SOURCE = """
 from mosaik import IndexOf, StoredAs, Table

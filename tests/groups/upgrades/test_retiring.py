@@ -25,7 +25,7 @@ from mosaik.errors import (
     GroupMismatch,
     VersionNotInForce,
 )
-from mosaik.schema.spec import contents_of, with_contents
+from mosaik.machines.schema.spec import contents_of, with_contents
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import MANUAL_UPGRADE, start_error
 from tests.support.members import SERVING, Members, Settings

@@ -15,8 +15,8 @@ from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.replica.requests import queue
 from mosaik.replica.requests.session import OwnSession
 from tests.groups.upgrades.rollout import Rollout, rollout
+from tests.machines.schema.calls.support import release
 from tests.planting import Change, edits
-from tests.schema.calls.support import release
 
 pytestmark = pytest.mark.slow
 

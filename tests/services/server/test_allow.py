@@ -21,10 +21,10 @@ from mosaik.encoding.annotations import class_in, union_members
 from mosaik.errors import BatchRejected, ConfigError, ImportStopped, WrongKey
 from mosaik.machines import Counter, KeyValue, StateMachine
 from mosaik.machines.key_value import Get, Put
+from mosaik.primitives.pack import Pack, encode_pack
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
 from mosaik.replica.apply.versions.activation import VersionGate
 from mosaik.replica.identity.credential import claims_codec, encode_claims
-from mosaik.schema.calls.pack import Pack, encode_pack
 from mosaik.services.server import admission
 from mosaik.services.server.connection import ClientConnection
 from mosaik.services.server.wire import Kind, Outcome, Request, event_request_codec

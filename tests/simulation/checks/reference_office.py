@@ -21,13 +21,13 @@ from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import VersionNotInForce
 from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.primitives.access import access_codec
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionOp, caller_of, split_effects, unwrap
 from mosaik.replica.sessions.idempotency import limits_after
-from mosaik.schema.calls.names import NAME_FIELD
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_defaults import ReferenceDefaults
 from tests.simulation.checks.reference_keys import Verdict

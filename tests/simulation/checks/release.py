@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from mosaik.machines.machine.evaluation.effects import decode_effects
+from mosaik.machines.schema.calls.retired import recorded_calls
+from mosaik.machines.schema.contents import EncodedDefaults
+from mosaik.machines.schema.model import Schema
+from mosaik.machines.schema.spec import contents_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.model import Schema
-from mosaik.schema.spec import contents_of
 
 __all__ = [
     "ALL_ADDITIONS",

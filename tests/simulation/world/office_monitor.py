@@ -18,13 +18,13 @@ from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.leader import evaluator, tip
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.schema.calls.reliance import relied_codec
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.columns import Commands
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.apply.versions.defaults import DefaultsGate
 from mosaik.replica.sessions.purge_state import PurgeState
 from mosaik.replica.sessions.session_table import Session, SessionTable
-from mosaik.schema.calls.reliance import relied_codec
 from tests.replica.sessions.keys.support import replicated
 from tests.simulation.checks import MonitoredNode, Property
 from tests.simulation.checks.reference_office import FIRST_RETRY_MS, MAX_RETRY_MS

@@ -19,7 +19,7 @@ from mosaik.cli import main
 from mosaik.errors import CodecError
 from mosaik.machines.machine.sweeps.planning import start_sweeps
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
-from mosaik.schema.model import Schema
+from mosaik.machines.schema.model import Schema
 from mosaik.state import State, StateReader
 from mosaik.state.export import table
 from tests.platforms import needs_posix

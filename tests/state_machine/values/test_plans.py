@@ -18,7 +18,8 @@ import pytest
 
 from mosaik.errors import CodecError, TimeLimitExceeded
 from mosaik.machines.machine import cells
-from mosaik.state_machine.values import keys, plans, shapes, stream, templates
+from mosaik.machines.machine.rows import templates
+from mosaik.state_machine.values import keys, plans, shapes, stream
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.planting import Change, edits

@@ -11,8 +11,8 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError, GroupMismatch, MosaikError
 from mosaik.primitives.encryption import read_keys
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.schema.change import describe_refusals
 from mosaik.services.status.reports import GroupReport
+from mosaik.state_machine.protocol.schema_change import describe_refusals
 
 
 async def check_successor(config: Config, *, may_lose_data: bool) -> None:

@@ -7,8 +7,8 @@ from ast import literal_eval
 from collections.abc import Hashable, Iterable
 from typing import Any, Final
 
-from mosaik.schema.conversions import is_text_enum
-from mosaik.schema.model import ClassKind, Constant, EnumValue, Schema, tag_of
+from mosaik.machines.schema.conversions import is_text_enum
+from mosaik.machines.schema.model import ClassKind, Constant, EnumValue, Schema, tag_of
 
 #: It bounds the memory of an outline to a few KiB.
 _MAX_TOKENS: Final = 128

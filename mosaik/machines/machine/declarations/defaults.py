@@ -9,9 +9,9 @@ from collections.abc import Container, Mapping, Set
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import NEVER, RecordField
-from mosaik.schema.change import SchemaChange
+from mosaik.machines.schema.constant_defaults import constant_default
+from mosaik.state_machine.protocol.schema_change import SchemaChange
 
 
 class Defaults(NamedTuple):

@@ -49,20 +49,20 @@ from mosaik.machines.machine.declarations.tasks import TaskMethod
 from mosaik.machines.machine.sweeps.trimming import DropStaleKeys
 from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
 from mosaik.machines.machine.tasks.cron import Cron
+from mosaik.machines.schema.calls.adapter import Calls
+from mosaik.machines.schema.calls.limit import CallLimit
+from mosaik.machines.schema.calls.retired import recorded_trees
+from mosaik.machines.schema.calls.tree import Trees
+from mosaik.machines.schema.compare import compare
+from mosaik.machines.schema.history import History
+from mosaik.machines.schema.model import CallKind, Role, Schema
+from mosaik.machines.schema.spec import contents_of
+from mosaik.machines.schema.verdicts import judge
+from mosaik.primitives.call_names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.adapter import Calls
-from mosaik.schema.calls.limit import CallLimit
-from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
-from mosaik.schema.calls.pack import Pack
-from mosaik.schema.calls.retired import recorded_trees
-from mosaik.schema.calls.tree import Trees
-from mosaik.schema.change import describe_refusals
-from mosaik.schema.compare import compare
-from mosaik.schema.history import History
-from mosaik.schema.model import CallKind, Role, Schema
-from mosaik.schema.spec import contents_of
-from mosaik.schema.verdicts import judge
+from mosaik.primitives.pack import Pack
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
+from mosaik.state_machine.protocol.schema_change import describe_refusals
 from mosaik.state_machine.values.classes import (
     remember,
     require_storable,

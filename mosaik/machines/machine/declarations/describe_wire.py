@@ -26,8 +26,8 @@ from mosaik.encoding.type_info import (
 )
 from mosaik.encoding.wire_type import UNSET_FIELDS
 from mosaik.errors import ConfigError
-from mosaik.schema.calls.defaults import encoded_field_default
-from mosaik.schema.wire import Form, Nested, Retirement, ShortSlot, Slot, short_slot
+from mosaik.machines.schema.calls.defaults import encoded_field_default
+from mosaik.machines.schema.wire import Form, Nested, Retirement, ShortSlot, Slot, short_slot
 
 
 class WireDescriber:

@@ -9,7 +9,7 @@ from uuid import UUID
 import msgspec
 
 from mosaik.encoding.records import fields_of, is_attrs_class, stored_member_name
-from mosaik.schema.model import Equality
+from mosaik.machines.schema.model import Equality
 from mosaik.state_machine.values.keys import sort_key_of
 
 

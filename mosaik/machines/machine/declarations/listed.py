@@ -8,8 +8,8 @@ from mosaik.encoding.records import NEVER
 from mosaik.encoding.stored_names import require_distinct
 from mosaik.errors import ConfigError, Rejected
 from mosaik.machines.machine.declarations.annotations import require_supported
+from mosaik.machines.machine.returned.rejections import rejection_fields
 from mosaik.state_machine.values.classes import require_storable
-from mosaik.state_machine.values.rejections import rejection_fields
 
 
 class Listed(NamedTuple):

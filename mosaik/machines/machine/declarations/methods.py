@@ -33,7 +33,7 @@ from mosaik.machines.machine.declarations.constraints import (
     require_plain_default,
     with_enforced_constraints,
 )
-from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, Query
 from mosaik.state_machine.values.classes import require_storable
 from mosaik.state_machine.values.copying import copy_value

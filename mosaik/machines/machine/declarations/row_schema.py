@@ -21,10 +21,15 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.encoding.records import RecordField, fields_of, private_fields_of
-from mosaik.schema.contents import EncodedDefaults, SpecContents
-from mosaik.schema.history import History
-from mosaik.schema.model import ClassKind, Schema
-from mosaik.schema.renames import find_renames, renamed_history, renamed_keys, renamed_schema
+from mosaik.machines.schema.contents import EncodedDefaults, SpecContents
+from mosaik.machines.schema.history import History
+from mosaik.machines.schema.model import ClassKind, Schema
+from mosaik.machines.schema.renames import (
+    find_renames,
+    renamed_history,
+    renamed_keys,
+    renamed_schema,
+)
 
 
 class StoredField(NamedTuple):

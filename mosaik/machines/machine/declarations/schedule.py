@@ -45,8 +45,8 @@ from mosaik.machines.machine.sweeps.store import (
     sweep_changes,
     sweeps_in,
 )
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
-from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command
 
 #: The bytes that each timer counts towards the limit, in addition to its key and its command.

@@ -35,8 +35,8 @@ from mosaik.machines.machine.declarations.schedule import MAX_DELAY, retry_delay
 from mosaik.machines.machine.tasks.cron import Cron, check_cron
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, new_id
 from mosaik.machines.machine.tasks.retry import Retry
+from mosaik.primitives.call_names import TASK_PREFIX
 from mosaik.primitives.entry import InternalCommand
-from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.state_machine.protocol.calls import Command
 
 log = logging.getLogger("mosaik.groups")

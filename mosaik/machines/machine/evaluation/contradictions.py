@@ -7,11 +7,11 @@ from mosaik.encoding.annotations import union_members
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_FLAG
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
+from mosaik.machines.schema.calls.defaults import unfit_defaults
+from mosaik.machines.schema.calls.retired import recorded_calls
+from mosaik.machines.schema.spec import call_defaults_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.defaults import unfit_defaults
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.change import SchemaChange, needs_mark
-from mosaik.schema.spec import call_defaults_of
+from mosaik.state_machine.protocol.schema_change import SchemaChange, needs_mark
 
 
 def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[Any, SchemaChange]:

@@ -31,7 +31,7 @@ from mosaik.machines.machine.rows.collection import Cell, identity_of, join_key,
 from mosaik.machines.machine.rows.store import DEFINE, INDEXED, MOVE, PUT, VALUE, Change
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.converted import ConvertedElements
-from mosaik.schema.conversions import (
+from mosaik.machines.schema.conversions import (
     converted_attributes,
     is_dict,
     is_table,
@@ -39,7 +39,7 @@ from mosaik.schema.conversions import (
     is_text_enum,
     new_tables,
 )
-from mosaik.schema.model import (
+from mosaik.machines.schema.model import (
     ANY,
     DICT_KINDS,
     Alternative,
@@ -54,7 +54,7 @@ from mosaik.schema.model import (
     bound_type,
     tag_of,
 )
-from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.keys import has_sort_keys
 from mosaik.state_machine.values.shapes import Names, shape_of

@@ -14,8 +14,8 @@ from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DEFINE, MOVE, PUT, Change
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.machine.views.access import Access
-from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.model import Field
+from mosaik.machines.schema.model import Field
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 class SchemaGuard:

@@ -8,13 +8,13 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.schedule import Timer, timers_and_sequels
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
+from mosaik.machines.schema.calls.editor import Editor, Edits, Lacking
+from mosaik.machines.schema.calls.retired import recorded_calls, retired_defaults
+from mosaik.machines.schema.calls.tree import Pairs
+from mosaik.machines.schema.spec import call_defaults_of
+from mosaik.primitives.call_names import name_in
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.editor import Editor, Edits, Lacking
-from mosaik.schema.calls.names import name_in
-from mosaik.schema.calls.retired import recorded_calls, retired_defaults
-from mosaik.schema.calls.tree import Pairs
-from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.spec import call_defaults_of
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:

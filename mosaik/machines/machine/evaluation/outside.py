@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.views.access import Access, written_by_thread
+from mosaik.machines.machine.views.read_only import read_only_copy
 from mosaik.state_machine.values.object_state import states_within
-from mosaik.state_machine.values.read_only import read_only_copy
 
 
 class Outside:

@@ -23,7 +23,7 @@ from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
-from mosaik.schema.model import ANY, Class, ClassKind, tag_of
+from mosaik.machines.schema.model import ANY, Class, ClassKind, tag_of
 
 _PREFIX: Final = "@default "
 #: One flag for the defaults of all arguments, which timers, tasks and idempotency keys may leave out.

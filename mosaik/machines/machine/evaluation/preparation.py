@@ -50,11 +50,11 @@ from mosaik.machines.machine.sweeps.store import Sweep
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access
+from mosaik.machines.schema.calls.retired import recorded_calls
+from mosaik.machines.schema.spec import call_defaults_of, contents_of, structure_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.change import RowDoesNotFit, describe_refusals
-from mosaik.schema.spec import call_defaults_of, contents_of, structure_of
 from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit, describe_refusals
 
 #: The version up to which the rows are migrated.
 MIGRATED: Final = "@version"

@@ -32,7 +32,7 @@ from mosaik.machines.machine.evaluation.transaction import UNSAVABLE, Transactio
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.views.access import Access
-from mosaik.schema.change import SchemaChange, needs_mark
+from mosaik.state_machine.protocol.schema_change import SchemaChange, needs_mark
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.stream import Reader, Writer, pack, unpack

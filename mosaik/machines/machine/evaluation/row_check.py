@@ -34,9 +34,9 @@ from mosaik.machines.machine.rows.store import DROP, Rows
 from mosaik.machines.machine.sweeps.store import needs_slices
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
+from mosaik.machines.schema.spec import contents_of, structure_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.spec import contents_of, structure_of
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec) -> bool:

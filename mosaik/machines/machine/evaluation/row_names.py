@@ -5,8 +5,8 @@ from typing import Any
 from mosaik.errors import CodecError
 from mosaik.machines.machine.rows.collection import split_key
 from mosaik.machines.machine.views.access import Access
-from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def describe_row(access: Access, name: str, where: str, sort_key: Any) -> str:

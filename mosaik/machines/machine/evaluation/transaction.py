@@ -58,8 +58,8 @@ from mosaik.machines.machine.views.checked import CheckedElements
 from mosaik.machines.machine.views.converted import ConvertedElements, UnsortedTableView
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.machine.views.view import ContainerView, elements_of, view_of
-from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.schema_change import describe_refusals
 from mosaik.state_machine.values.classes import remember
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.stream import pack

@@ -46,8 +46,8 @@ from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, SORTED, VALUE,
 from mosaik.machines.machine.sweeps.planning import end_index_sweeps
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.view import real
-from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.conversions import converted_attributes, new_tables
+from mosaik.machines.schema.conversions import converted_attributes, new_tables
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 from mosaik.state_machine.values.table import Table
 
 

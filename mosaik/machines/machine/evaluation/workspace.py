@@ -32,7 +32,7 @@ from mosaik.machines.machine.views.mappings import (
 )
 from mosaik.machines.machine.views.sets import SetView
 from mosaik.machines.machine.views.view import ContainerView
-from mosaik.schema.change import SchemaChange
+from mosaik.state_machine.protocol.schema_change import SchemaChange
 from mosaik.state_machine.values.sets import StableSet
 from mosaik.state_machine.values.table import Table
 

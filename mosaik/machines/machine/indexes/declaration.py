@@ -19,7 +19,7 @@ from mosaik.encoding.records import is_record, retired_of, uses_enum_values
 from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import ConfigError
-from mosaik.schema.model import Index
+from mosaik.machines.schema.model import Index
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import has_sort_keys
 from mosaik.state_machine.values.table import Table

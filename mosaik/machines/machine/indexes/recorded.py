@@ -10,7 +10,7 @@ from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex, entry_types, text_of
-from mosaik.schema.model import Attribute
+from mosaik.machines.schema.model import Attribute
 
 
 def undeclared_indexes(state: DeclaredState, schema: RowSchema) -> dict[str, DeclaredIndex]:

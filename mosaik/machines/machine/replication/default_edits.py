@@ -4,8 +4,6 @@ import reprlib
 from collections.abc import Iterator
 from typing import Any, Final
 
-from mosaik.encoding.computed_defaults import find_computation
-from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import RecordField, fields_of, private_fields_of
 from mosaik.errors import Rejected
 from mosaik.machines.machine.declarations.definition import Definition
@@ -17,10 +15,12 @@ from mosaik.machines.machine.evaluation.recorded_defaults import (
 )
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
-from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.machines.machine.returned.rejections import rejection_fields
+from mosaik.machines.schema.computed_defaults import find_computation
+from mosaik.machines.schema.constant_defaults import constant_default
+from mosaik.state_machine.protocol.schema_change import SchemaChange, Verdict
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.rejections import rejection_fields
 
 _WHILE_PENDING: Final = (
     "if a command has relied on the old one, commands with the new one are refused until the field "

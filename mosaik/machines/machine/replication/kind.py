@@ -25,12 +25,12 @@ from mosaik.machines.machine.replication.paging import RunnerPaging
 from mosaik.machines.machine.replication.unfinished import describe_failures, erasing_commands
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, sweeps_in
 from mosaik.machines.machine.tasks.store import TaskStore
+from mosaik.primitives.call_names import TASK_PREFIX, name_in
 from mosaik.replica.apply.applier import AnyMachine, Applier
 from mosaik.replica.apply.kind import Defer, ListedTimer, Propose, UnfinishedWork
 from mosaik.replica.port import CorePort
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.replica.telemetry.activity import CommandCounts
-from mosaik.schema.calls.names import TASK_PREFIX, name_in
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.isolation import Isolation
 

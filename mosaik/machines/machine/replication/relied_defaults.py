@@ -18,13 +18,13 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_FLAG, field_flag
 from mosaik.machines.machine.replication import spec_builder
 from mosaik.machines.machine.returned.defaults import pending_result_defaults
+from mosaik.machines.schema.calls.reliance import Reliance, ReliedDefaults, relied_codec
+from mosaik.machines.schema.calls.retired import recorded_calls
+from mosaik.machines.schema.calls.tree import Pairs
+from mosaik.machines.schema.contents import EncodedDefaults
+from mosaik.machines.schema.model import ANY, tag_of
+from mosaik.machines.schema.spec import contents_of, structure_of, with_defaults
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.reliance import Reliance, ReliedDefaults, relied_codec
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.calls.tree import Pairs
-from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.model import ANY, tag_of
-from mosaik.schema.spec import contents_of, structure_of, with_defaults
 from mosaik.state_machine.values.classes import decode_header
 from mosaik.state_machine.values.stream import unpack
 

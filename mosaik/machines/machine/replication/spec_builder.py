@@ -38,14 +38,14 @@ from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.returned.defaults import returned_defaults
+from mosaik.machines.schema.calls.defaults import added_defaults, omissible_defaults
+from mosaik.machines.schema.calls.retired import deleted_parts, recorded_calls, recorded_trees
+from mosaik.machines.schema.calls.tree import Pairs
+from mosaik.machines.schema.contents import EncodedDefaults
+from mosaik.machines.schema.model import Schema
+from mosaik.machines.schema.renames import renamed_keys
+from mosaik.machines.schema.spec import contents_of, structure_of, with_contents, with_defaults
 from mosaik.primitives.machine_spec import MachineSpec, has_room
-from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
-from mosaik.schema.calls.retired import deleted_parts, recorded_calls, recorded_trees
-from mosaik.schema.calls.tree import Pairs
-from mosaik.schema.contents import EncodedDefaults
-from mosaik.schema.model import Schema
-from mosaik.schema.renames import renamed_keys
-from mosaik.schema.spec import contents_of, structure_of, with_contents, with_defaults
 
 K = TypeVar("K", str, tuple[str, str])
 

@@ -22,7 +22,7 @@ from mosaik.machines.machine.sweeps.trimming import DropStaleKeys, is_stale_trac
 from mosaik.machines.machine.tasks.commands import BATCH, EraseErrors
 from mosaik.machines.machine.tasks.lifecycle import has_erasable_error
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
-from mosaik.schema.calls.names import name_in
+from mosaik.primitives.call_names import name_in
 
 
 def erasing_commands(rows: Rows) -> list[object]:

@@ -12,10 +12,10 @@ from mosaik.encoding.records import RecordField
 from mosaik.errors import CodecError, ErrorResult, Rejected
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.returned.classes import RETIRED, Gaps, ReturnedClasses
+from mosaik.machines.machine.returned.rejections import rejection_fields
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.values.classes import name_of
 from mosaik.state_machine.values.copying import ancestry, copy_value, find_rejection, rebuild
-from mosaik.state_machine.values.rejections import rejection_fields
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.state_machine.values.shapes import UnsupportedValue
 

@@ -2,14 +2,14 @@
 
 from contextlib import suppress
 
-from mosaik.encoding.constant_defaults import constant_default
 from mosaik.encoding.records import private_fields_of
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
+from mosaik.machines.schema.constant_defaults import constant_default
+from mosaik.machines.schema.model import Role
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.model import Role
 from mosaik.state_machine.values.copying import copy_value
 
 

@@ -18,9 +18,9 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.listed import spell_annotation
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
 from mosaik.machines.machine.returned.codec import ReturnedCodec
+from mosaik.machines.schema.model import ANY, NAMED, Container, Role, Type, tag_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.pack import Pack
-from mosaik.schema.model import ANY, NAMED, Container, Role, Type, tag_of
+from mosaik.primitives.pack import Pack
 from mosaik.state_machine.values.classes import declared_by
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.shapes import ATOMS

@@ -9,7 +9,7 @@ from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
-from mosaik.schema.calls.names import name_in
+from mosaik.primitives.call_names import name_in
 from mosaik.state_machine.values.keys import table_sort_key_of
 from mosaik.state_machine.values.table import Bounds, Table, locate
 

@@ -19,11 +19,11 @@ from mosaik.machines.machine.sweeps.store import (
     own_key,
     sweeps_in,
 )
+from mosaik.machines.schema.conversions import new_tables
+from mosaik.machines.schema.spec import contents_of, structure_of
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.schema.calls.names import NAME_FIELD
-from mosaik.schema.change import RowDoesNotFit
-from mosaik.schema.conversions import new_tables
-from mosaik.schema.spec import contents_of, structure_of
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def index_sweeps(

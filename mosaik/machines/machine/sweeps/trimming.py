@@ -23,8 +23,8 @@ from mosaik.machines.machine.declarations.schedule import (
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.rows.store import DELETE, DROP, Change, Rows
 from mosaik.machines.machine.sweeps.store import Sweep, find_sweep, sweep_changes
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
-from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command
 
 

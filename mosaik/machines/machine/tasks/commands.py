@@ -13,8 +13,8 @@ from mosaik.machines.machine.declarations.schedule import retry_delay_ms
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.machines.machine.tasks.store import FinalFailure, Pause, Phase, PurgeCall, TaskStore
+from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
-from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 

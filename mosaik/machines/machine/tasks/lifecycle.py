@@ -52,7 +52,7 @@ from mosaik.machines.machine.tasks.store import (
     TaskState,
     TaskStore,
 )
-from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.primitives.call_names import NAME_FIELD, TASK_PREFIX
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: A suspect waits this long, so that a supervisor can restart the members that it may have killed.

@@ -6,8 +6,8 @@ from typing import Final, NamedTuple, Self
 from mosaik.errors import ApplyError, DuplicateKey
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import UpgradeFailure
-from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 _MAX_CHARS: Final = 2048
 

@@ -24,7 +24,7 @@ from mosaik.replica.apply.versions.code import RowSearch
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import CodeFit, Fit
 from mosaik.replica.port import CorePort
-from mosaik.schema.change import Verdict
+from mosaik.state_machine.protocol.schema_change import Verdict
 from mosaik.storage.page_file import UnreadablePage
 
 #: Seconds of one slice of a search, of the pause after it, and between two searches.

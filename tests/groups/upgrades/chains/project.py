@@ -17,7 +17,7 @@ from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import SchemaFile, describe_machine, format_file
 from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.state_machine.protocol.schema_change import SchemaChange, Verdict
 from tests.groups.upgrades.chains.application import Application
 from tests.groups.upgrades.chains.editor import Editor
 from tests.groups.upgrades.chains.model import Call, Model, mentions

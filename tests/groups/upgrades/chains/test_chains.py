@@ -20,9 +20,9 @@ from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.spec_builder import _without_unused
+from mosaik.machines.schema.compare import _Comparison
+from mosaik.machines.schema.verdicts import judge
 from mosaik.replica.apply.versions.activation import Activation
-from mosaik.schema.compare import _Comparison
-from mosaik.schema.verdicts import judge
 from tests.groups.upgrades.chains.chain import run_chain
 from tests.groups.upgrades.chains.editor import KINDS, Editor
 from tests.groups.upgrades.chains.harness_chain import run_harness_chain

@@ -15,7 +15,7 @@ import pytest
 from mosaik.machines.machine.indexes.entries import entry_of
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
 from mosaik.machines.machine.returned.values import Returned
-from mosaik.schema.compare import _Arguments, _Comparison
+from mosaik.machines.schema.compare import _Arguments, _Comparison
 from tests.groups.upgrades.crossing.crossing import draw_case, run_case
 from tests.groups.upgrades.crossing.edits import EDITS
 from tests.groups.upgrades.crossing.roles import COMBINATIONS

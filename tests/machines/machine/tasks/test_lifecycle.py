@@ -24,7 +24,7 @@ from mosaik.machines.machine.tasks.commands import (
     StartTasks,
 )
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
-from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.primitives.call_names import NAME_FIELD
 from tests.machines.machine.tasks.leader_log import Log
 from tests.machines.machine.tasks.support import Office
 from tests.planting import Change, edits, returns, skips

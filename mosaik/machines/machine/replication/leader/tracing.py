@@ -30,8 +30,8 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.machines.machine.tasks.lifecycle import find_run
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.primitives.call_names import name_in
 from mosaik.replica.calls.tracing import TraceTable
-from mosaik.schema.calls.names import name_in
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.context import ApplyContext
 

@@ -1,0 +1,50 @@
+"""Track the arguments and fields of calls that are marked `Retired()`, also after the code deletes them.
+
+Theory of operation
+-------------------
+A retired part stays in the schema, where it gets a `Retirement`. Once that is recorded,
+the part can have only its default.
+
+The line may then be deleted. But timers, tasks and older callers still hold the part, and so do the
+fingerprints of idempotency keys. The spec's history therefore keeps the part for good, beside the schema
+on which members agree; see `recorded_calls`. Code without the line drops the part before it decodes a call.
+"""
+
+from functools import lru_cache
+
+from mosaik.machines.schema.calls.tree import Pairs, Part, Tree, Trees
+from mosaik.machines.schema.spec import contents_of
+from mosaik.machines.schema.wire import Deleted, DeletedParts, forms_within
+from mosaik.primitives.machine_spec import MachineSpec
+
+
+@lru_cache(maxsize=16)
+def recorded_trees(spec: MachineSpec) -> Trees:
+    """Return the trees of a machine spec's commands and queries, including deleted arguments."""
+    contents = contents_of(spec)
+    return Trees(contents.calls, contents.history.deleted_arguments)
+
+
+def recorded_calls(spec: MachineSpec) -> Tree:
+    """Return the tree of a machine spec's commands and tasks, including deleted arguments."""
+    return recorded_trees(spec).commands
+
+
+def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:
+    """Return the retired parts in ``recorded`` that ``code`` has deleted, by their record's new path."""
+    found: DeletedParts = {}
+    for old, new in Pairs(recorded, code).records:
+        for key, part in old.fields.items():
+            if part.retired is None or key in new.fields:
+                continue
+            forms = forms_within([{key: part.slot}], recorded.forms)
+            found.setdefault(new.path, {})[key] = part.deleted or Deleted(part.slot, forms)
+            for inner, parts in recorded.deleted.items():
+                if inner == part.path or inner.startswith((f"{part.path}.", f"{part.path}[")):
+                    found[f"{new.path}.{key}{inner.removeprefix(part.path)}"] = parts
+    return dict(sorted(found.items()))
+
+
+def retired_defaults(tree: Tree) -> dict[Part, bytes]:
+    """Return the encoded default of each retired part, the only value allowed. b"" means absent."""
+    return {part: part.retired.default for part in tree.parts.values() if part.retired is not None}

@@ -1,0 +1,65 @@
+"""`History`: the names and values that earlier releases of a machine have used, and that stay reserved.
+
+Rows keep the former tag of a renamed class. Clients, events and cached results may hold what was removed. So
+no later code may give those another meaning.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from mosaik.machines.schema.conversions import converts_returned
+from mosaik.machines.schema.model import ClassKind, Role, Schema
+from mosaik.machines.schema.node import Node
+from mosaik.machines.schema.wire import DeletedParts
+
+
+class History(Node, frozen=True):
+    """The names and values that a group's earlier schemas have used. A schema file has no history.
+
+    Attributes:
+        former_tags: The present tag of a class, by each that it had before.
+        removed_classes: The fields that each had.
+        removed_members: Their values, by the tag of the enum and their name.
+        retired_fields: The stored names that each class has lost, by its tag. Older clients still have them.
+        has_converted: Whether earlier results or events may have a type that has since been converted.
+        deleted_arguments: The retired parts of calls that the code has deleted; see `calls.retired`.
+    """
+
+    former_tags: dict[str, str] = {}
+    removed_classes: dict[str, list[str]] = {}
+    removed_members: dict[str, dict[str, str]] = {}
+    retired_fields: dict[str, list[str]] = {}
+    deleted_arguments: DeletedParts = {}
+    has_converted: bool = False
+
+    def after(self, old: Schema, new: Schema) -> History:
+        """Return this history plus what `new` removes from `old`. Apply any renames to `old` first."""
+        classes, members = dict(self.removed_classes), dict(self.removed_members)
+        before, after = (each.tags_with(Role.STORED | Role.RETURNED) for each in (old, new))
+        for tag, cls in old.classes.items():
+            if cls.kind is ClassKind.RECORD and tag in before:
+                classes[tag] = sorted(cls.fields)
+            values = {name: each.value for name, each in cls.members.items()}
+            members[tag] = members.get(tag, {}) | values
+        for tag, cls in new.classes.items():
+            if tag in after:
+                classes.pop(tag, None)
+            known = members.get(tag, {})
+            members[tag] = {name: known[name] for name in known if name not in cls.members}
+        members = {tag: each for tag, each in members.items() if each}
+        retired = {
+            tag: sorted(
+                {*self.retired_fields.get(tag, ()), *old.classes[tag].fields} - {*cls.fields}
+            )
+            for tag, cls in new.classes.items()
+            if tag in old.classes and cls.kind in (ClassKind.RECORD, ClassKind.REJECTION)
+        }
+        retired = {tag: each for tag, each in retired.items() if each}
+        return replace(
+            self,
+            removed_classes=classes,
+            removed_members=members,
+            retired_fields=retired,
+            has_converted=self.has_converted or converts_returned(old, new),
+        )

@@ -1,0 +1,73 @@
+"""Read and write the JSON document in `MachineSpec.contents`, which decodes to a `SpecContents`."""
+
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.errors import CodecError
+from mosaik.machines.schema.calls.labels import limits_of
+from mosaik.machines.schema.calls.tree import Trees
+from mosaik.machines.schema.contents import EncodedDefaults, SpecContents
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.machine_spec import MachineSpec
+
+_encode: Final = msgspec.json.Encoder(order="deterministic").encode
+_decode: Final = lru_cache(maxsize=16)(msgspec.json.Decoder(SpecContents).decode)
+
+
+def contents_of(spec: MachineSpec) -> SpecContents:
+    """Decode a spec's contents. The result is cached, and is empty for a plain `StateMachine`."""
+    return _decode(spec.contents or b"{}")
+
+
+def with_contents(spec: MachineSpec, contents: SpecContents) -> MachineSpec:
+    """Return a spec with other contents."""
+    return replace(spec, contents=_encode(contents))
+
+
+def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
+    """Return a spec with other defaults."""
+    contents = contents_of(spec)
+    if contents.defaults == defaults:
+        return spec
+    return with_contents(spec, replace(contents, defaults=defaults))
+
+
+@lru_cache(maxsize=16)
+def for_clients(spec: MachineSpec) -> MachineSpec | None:
+    """Return a `Machine`'s spec without the defaults of attributes, which a client may not read."""
+    if not spec.is_of_machine:
+        return None
+    return with_defaults(spec, replace(contents_of(spec).defaults, attributes={}))
+
+
+def call_defaults_of(spec: MachineSpec) -> dict[str, bytes]:
+    """Return the recorded defaults of the arguments and fields that a command may omit, by path."""
+    return contents_of(spec).defaults.arguments
+
+
+def revision_of(spec: MachineSpec) -> int:
+    """Return how often the schema of a `Machine` has changed."""
+    return contents_of(spec).revision
+
+
+@lru_cache(maxsize=16)
+def structure_of(spec: MachineSpec) -> bytes:
+    """Return a digest of a spec's version and schema, without its defaults. Members compare these."""
+    contents = contents_of(spec)
+    parts = spec.version, spec.schema, spec.is_of_machine, contents.schema, contents.marked
+    return bytes(Digest.hash(_encode(parts)))
+
+
+def require_well_formed(spec: MachineSpec) -> None:
+    """Raise `CodecError` unless a peer's spec can be read."""
+    try:
+        structure_of(spec)
+        contents = contents_of(spec)
+        trees = Trees(contents.calls, contents.history.deleted_arguments)
+        for part in (*trees.commands.parts.values(), *trees.queries.parts.values()):
+            _ = part.omitted, [*map(limits_of, part.labels)]
+    except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+        raise CodecError(f"the schema is malformed: {error!s:.200}") from error

@@ -1,0 +1,140 @@
+"""The part of a `Schema` that says how calls encode their arguments.
+
+Rows, results and events name the class of each value. A call is plain MessagePack, so its bytes do not follow
+from the annotations alone: a record may be an array or a map, have a tag, or leave out a default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from mosaik.machines.schema.node import Node
+
+
+class Retirement(Node, frozen=True):
+    """The mark `Retired()` on an argument or a field; see `mosaik.machines.schema.calls.retired`.
+
+    Attributes:
+        default: The only value that it may have, or nothing if it must be absent.
+        order: The fields of its record as they were declared, which is their order in a fingerprint.
+    """
+
+    default: bytes
+    order: tuple[str, ...]
+
+
+class Nested(Node, frozen=True):
+    """A reference to a record class in a call: the class's tag, its `Form` number and its union tag."""
+
+    name: str
+    form: int = 0
+    tag_field: str = ""
+    tag: str | int | None = None
+
+
+class Slot(Node, frozen=True):
+    """The encoded type of an argument, field or container item: a union of `labels`, `enums` and `records`.
+
+    Attributes:
+        labels: Its scalars, containers and literals, with their constraints; see `mosaik.encoding.labels`.
+        enums: By the tag of each, what precedes its values in a `TextForm`, or "".
+        items: The slots within its containers: "item", "key", "value", or a position in a tuple.
+        name: The stored name of a field whose key is another, as in a struct with ``rename``.
+        position: Its index among the fields of a record that is an array.
+        default: The value that senders leave out, in hexadecimal, "None" if that is unknown, or "".
+        is_optional: Whether it may be absent from its record, without having a default.
+    """
+
+    labels: tuple[str, ...] = ()
+    enums: dict[str, str] = {}
+    records: tuple[Nested, ...] = ()
+    items: dict[str, ShortSlot] = {}
+    name: str = ""
+    position: int | None = None
+    since: int = 1
+    default: str = ""
+    is_optional: bool = False
+    retired: Retirement | None = None
+
+
+#: A text stands for a slot that has only this label, as most have.
+ShortSlot: TypeAlias = Slot | str
+
+
+class Form(Node, frozen=True):
+    """How calls encode one class. A generic class has one `Form` for each choice of type arguments.
+
+    Attributes:
+        fields: Those of a record, by their keys in the encoding.
+        is_model: Whether the record also lists its unset fields, as a Pydantic model does.
+        values: The JSON of each member of an enum, by its stored name.
+        is_flag: Whether the enum also accepts combinations of those.
+    """
+
+    fields: dict[str, ShortSlot] = {}
+    is_array: bool = False
+    is_model: bool = False
+    values: dict[str, str] = {}
+    is_flag: bool = False
+
+
+class Deleted(Node, frozen=True):
+    """A retired argument or field that the code has deleted, with the forms of the classes in it."""
+
+    slot: Slot
+    forms: dict[str, tuple[Form, ...]] = {}
+
+
+#: What was deleted, by the path of its record and its key there.
+DeletedParts: TypeAlias = dict[str, dict[str, Deleted]]
+
+
+def full_slot(slot: ShortSlot) -> Slot:
+    """Expand a slot that is abbreviated to its only label. Return a full `Slot` unchanged."""
+    return Slot((slot,)) if isinstance(slot, str) else slot
+
+
+def short_slot(slot: Slot) -> ShortSlot:
+    """Abbreviate a slot to its label if it has nothing but that one label."""
+    return slot.labels[0] if slot.labels and slot == Slot(slot.labels[:1]) else slot
+
+
+def _tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
+    """Yield the tags of the classes that some slots refer to, also within their containers."""
+    for slot in slots.values():
+        if isinstance(slot, Slot):
+            yield from slot.enums
+            yield from (each.name for each in slot.records)
+            yield from _tags_in(slot.items)
+
+
+def forms_within(
+    slots: Iterable[Mapping[str, ShortSlot]], forms: Mapping[str, tuple[Form, ...]]
+) -> dict[str, tuple[Form, ...]]:
+    """Return the `Form`s of all classes that some slots refer to, directly or not, by tag."""
+    found: dict[str, tuple[Form, ...]] = {}
+    pending = [tag for each in slots for tag in _tags_in(each)]
+    while pending:
+        if (tag := pending.pop()) not in found and tag in forms:
+            found[tag] = forms[tag]
+            pending += [inner for form in forms[tag] for inner in _tags_in(form.fields)]
+    return dict(sorted(found.items()))
+
+
+def renamed_slots(
+    slots: Mapping[str, ShortSlot], renames: Mapping[str, str]
+) -> dict[str, ShortSlot]:
+    """Return the slots with each renamed class's tag replaced by the new one."""
+
+    def renamed(slot: Slot) -> Slot:
+        return replace(
+            slot,
+            enums={renames.get(tag, tag): prefix for tag, prefix in slot.enums.items()},
+            records=tuple(replace(it, name=renames.get(it.name, it.name)) for it in slot.records),
+            items=renamed_slots(slot.items, renames),
+        )
+
+    return {key: it if isinstance(it, str) else renamed(it) for key, it in slots.items()}
