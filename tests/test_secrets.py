@@ -27,10 +27,10 @@ from mosaik import (
     query,
     task,
 )
+from mosaik.admin.state import StateReader
 from mosaik.cli import main
 from mosaik.coordination import watch
 from mosaik.machines import register_type
-from mosaik.state import StateReader
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error, server_sent_events
 from tests.client.settings import OVER_TLS

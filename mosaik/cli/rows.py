@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from mosaik.admin.state import NoValue, RowChange
+from mosaik.admin.state.text import to_json, value_text
 from mosaik.cli.output import printable
-from mosaik.state import NoValue, RowChange
-from mosaik.state.text import to_json, value_text
 
 
 def change_fields(change: RowChange) -> dict[str, Any]:

@@ -15,6 +15,11 @@ import msgspec
 from click.core import ParameterSource
 
 from mosaik.admin.fetch import Selection, fetch_backups, is_url
+from mosaik.admin.state import RowChange, State, StateReader
+from mosaik.admin.state.export.directory import check_target
+from mosaik.admin.state.export.formats import WRITERS
+from mosaik.admin.state.reader import CheckedStateReader
+from mosaik.admin.state.text import key_text, to_json, value_text
 from mosaik.cli.cluster.connection import Exit, connection_options, with_operator
 from mosaik.cli.options import cluster_option, encryption_option, group_id_of, json_option
 from mosaik.cli.output import (
@@ -31,11 +36,6 @@ from mosaik.cli.output import (
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.client.operator import Operator
 from mosaik.errors import DialCause, DialError, GroupTerminated, StorageUnavailable
-from mosaik.state import RowChange, State, StateReader
-from mosaik.state.export.directory import check_target
-from mosaik.state.export.formats import WRITERS
-from mosaik.state.reader import CheckedStateReader
-from mosaik.state.text import key_text, to_json, value_text
 from mosaik.storage.backup.point import Point, format_time, parse_point
 
 #: The rows that are printed at once. The first batch decides the width of the keys.

@@ -32,6 +32,7 @@ from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
 from mosaik.admin.progress import warn
 from mosaik.admin.rewind import RewindReport
+from mosaik.admin.state import RowChange, State, StateReader
 from mosaik.client.connection import authenticate
 from mosaik.client.parent_node import load_client_config
 from mosaik.client.search import MemberSearch, describe_conflict, most_specific
@@ -87,7 +88,6 @@ from mosaik.services.server.operator_protocol import (
 )
 from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.services.status import GroupReport, SnapshotReport
-from mosaik.state import RowChange, State, StateReader
 from mosaik.storage.backup.file import backup_path, write_backup
 from mosaik.storage.backup.format import verify_stream
 from mosaik.storage.backup.point import parse_point

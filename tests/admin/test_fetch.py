@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from mosaik import ConfigError, EncryptionKey, Operator
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.fetch import Selection, fetch_backups
+from mosaik.admin.state.reader import CheckedStateReader
 from mosaik.cli import main
 from mosaik.errors import NotRetained, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
@@ -27,7 +28,6 @@ from mosaik.services.backup.bucket import plan
 from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
-from mosaik.state.reader import CheckedStateReader
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.format import BackupHeader
 from mosaik.storage.backup.point import Moment

@@ -11,10 +11,10 @@ import pytest
 from mosaik import GroupKey, Machine
 from mosaik._system.drafts import draft_of
 from mosaik._system.syncs import sync_directory
+from mosaik.admin.state import StateReader
 from mosaik.client import node_backup
 from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.primitives.peer import SecretKey
-from mosaik.state import StateReader
 from mosaik.storage.backup.file import write_backup
 from mosaik.transport.identity import write_key_file
 from tests.platforms import needs_posix

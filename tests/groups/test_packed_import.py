@@ -31,6 +31,7 @@ from mosaik import (
     query,
     task,
 )
+from mosaik.admin.state import StateReader
 from mosaik.cli.log.dump import decode_payload
 from mosaik.cli.state import history
 from mosaik.errors import PermissionDenied
@@ -48,7 +49,6 @@ from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.primitives.pack import PACK_NAME, Pack, encode_pack
 from mosaik.replica.requests.command_codec import CommandCodec
-from mosaik.state import StateReader
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.groups.upgrades.rollout import NEW, rollout
 from tests.planting import Change, edits

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from mosaik.state import StateReader
+from mosaik.admin.state import StateReader
 from tests.monitoring.endpoint import Vault
 from tests.replica.snapshots.sole_voter import running
 

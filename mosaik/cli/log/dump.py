@@ -13,6 +13,10 @@ import click
 import msgspec
 
 from mosaik.admin.inspect import select_groups
+from mosaik.admin.state.attributes import Attributes
+from mosaik.admin.state.changes import RowChange, touched_by
+from mosaik.admin.state.declared import Masks
+from mosaik.admin.state.text import value_text
 from mosaik.admin.verify import PrunedRange
 from mosaik.cli.log.dumped import UNRECORDED, ChangedRows, Item, open_logs
 from mosaik.cli.options import (
@@ -38,10 +42,6 @@ from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.pack import PACK_NAME
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
-from mosaik.state.attributes import Attributes
-from mosaik.state.changes import RowChange, touched_by
-from mosaik.state.declared import Masks
-from mosaik.state.text import value_text
 from mosaik.state_machine.protocol.calls import name_of, preview, text_of
 from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.state_machine.values.stream import Reader, unpack

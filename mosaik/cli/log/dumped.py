@@ -12,6 +12,9 @@ import msgspec
 
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.admin.state.attributes import Attributes
+from mosaik.admin.state.changes import RowChange, apply_and_compare
+from mosaik.admin.state.replay import Replay, effects_of
 from mosaik.admin.verify import PrunedRange, dump_log
 from mosaik.cli.output import format_error, print_warning
 from mosaik.errors import CodecError, ConfigError, CorruptEntry, MosaikError
@@ -20,9 +23,6 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.session_header import split_effects
-from mosaik.state.attributes import Attributes
-from mosaik.state.changes import RowChange, apply_and_compare
-from mosaik.state.replay import Replay, effects_of
 from mosaik.storage.backup.checked import LogReader, check_backup
 from mosaik.storage.backup.format import is_backup
 from mosaik.storage.framework.maintenance import inspect_log, list_groups

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.admin.state.attributes import Attributes
 from mosaik.errors import CodecError, ConfigError, DuplicateKey, VersionNotInForce
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.stale_rows import StaleHeaders
@@ -16,7 +17,6 @@ from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.services.status import build_report
-from mosaik.state.attributes import Attributes
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades import member_calls as group
 from tests.groups.upgrades.harness_calls import Harness, read, run

@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, NotRequired, Required, get_args, get_ori
 
 import msgspec
 
+from mosaik.admin.state.export.plain import COLLECTIONS, NOT_FINITE, json_scalar
 from mosaik.encoding.annotations import annotations_within, bare_type, class_in, union_members
 from mosaik.encoding.codec import json_decoder
 from mosaik.encoding.masking import MASK, excluded_fields
@@ -21,7 +22,6 @@ from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_form import is_textual
 from mosaik.encoding.wire_type import extended, validated_class
 from mosaik.primitives.ids import Digest
-from mosaik.state.export.plain import COLLECTIONS, NOT_FINITE, json_scalar
 
 #: What an empty cell gives if the argument or field should get its default.
 OMITTED: Final = object()

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Collection, Mapping, Set
 from typing import Any, NamedTuple, get_args
 
+from mosaik.admin.state.export.plain import KEY_COLUMN
 from mosaik.cli.cluster.importing.cells import OMITTED, CellReader, describe_lacking
 from mosaik.cli.cluster.importing.files import ColumnError
 from mosaik.encoding.annotations import bare_type, bound_fields, class_in, unaliased
 from mosaik.encoding.masking import excluded_fields, masked_text
 from mosaik.encoding.records import construct_record, is_record
 from mosaik.encoding.wire_type import allows_extra, extra_type
-from mosaik.state.export.plain import KEY_COLUMN
 
 #: The name of a field, its column, and what reads a cell of that.
 _Source = tuple[str, str, Callable[[Any], Any]]

@@ -8,9 +8,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from mosaik.admin.fetch import Selection, fetch_backups
+from mosaik.admin.state import State
+from mosaik.admin.state.reader import CheckedStateReader
 from mosaik.errors import NotRetained
-from mosaik.state import State
-from mosaik.state.reader import CheckedStateReader
 from mosaik.testing import Cluster
 from tests.campaigns.workloads.endurance.clients import TIMEOUT
 from tests.campaigns.workloads.endurance.machines import Journal

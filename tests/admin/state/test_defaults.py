@@ -9,12 +9,12 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from mosaik import Machine, command
+from mosaik.admin.state import StateReader
+from mosaik.admin.state.text import to_json
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_spec
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.state import StateReader
-from mosaik.state.text import to_json
 from tests.replica.snapshots.sole_voter import running
 
 

@@ -14,14 +14,14 @@ from mosaik._system.fs import exists, is_dir, make_directory
 from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
+from mosaik.admin.state.attributes import Attributes, unknown_attribute
+from mosaik.admin.state.export.formats import WRITERS, Writer, find_formula_headings, find_formulas
+from mosaik.admin.state.export.plain import Plain
+from mosaik.admin.state.export.table import Table
+from mosaik.admin.state.values import NoValue
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.schema.model import Schema, tag_of
-from mosaik.state.attributes import Attributes, unknown_attribute
-from mosaik.state.export.formats import WRITERS, Writer, find_formula_headings, find_formulas
-from mosaik.state.export.plain import Plain
-from mosaik.state.export.table import Table
-from mosaik.state.values import NoValue
 
 
 def check_target(directory: Path, format: str) -> None:

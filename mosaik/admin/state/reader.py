@@ -10,6 +10,10 @@ from typing import Any, Final, cast
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
+from mosaik.admin.state.attributes import Attributes, unknown_attribute
+from mosaik.admin.state.changes import RowChange, apply_and_compare
+from mosaik.admin.state.replay import Replay, effects_of, no_rows_error
+from mosaik.admin.state.state import State
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.rows.store import Rows
@@ -17,10 +21,6 @@ from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_spec import machine_spec_of
-from mosaik.state.attributes import Attributes, unknown_attribute
-from mosaik.state.changes import RowChange, apply_and_compare
-from mosaik.state.replay import Replay, effects_of, no_rows_error
-from mosaik.state.state import State
 from mosaik.storage.backup.checked import BackupContents, LogReader, check_backup
 from mosaik.storage.backup.clock_offset import require_real_time
 from mosaik.storage.backup.point import Moment, parse_point, require_retained

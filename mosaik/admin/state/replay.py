@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Any
 
+from mosaik.admin.state.attributes import Attributes
+from mosaik.admin.state.state import State
 from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
 from mosaik.machines.machine.base import Machine, runner_of
@@ -23,8 +25,6 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef
 from mosaik.primitives.session_header import command_of, split_effects
 from mosaik.replica.snapshots.contents import skip_sessions
-from mosaik.state.attributes import Attributes
-from mosaik.state.state import State
 from mosaik.storage.backup.point import Moment
 
 

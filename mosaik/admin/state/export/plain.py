@@ -1,6 +1,6 @@
 """The form of exported values, which is the JSON that ``mosaik execute`` reads.
 
-`mosaik.state.text` is for people instead: it names every class, and shows an enum's member by its name.
+`mosaik.admin.state.text` is for people instead: it names every class, and shows an enum's member by its name.
 """
 
 from collections import deque
@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik.admin.state.values import EnumMember, Record
 from mosaik.encoding.clocks import show_clock
 from mosaik.encoding.wire_type import TAG_FIELD
 from mosaik.machines.schema.model import (
@@ -25,7 +26,6 @@ from mosaik.machines.schema.model import (
 )
 from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.primitives.ids import Digest
-from mosaik.state.values import EnumMember, Record
 
 #: The name of the column that holds the key of a row. No model can have such a field.
 KEY_COLUMN: Final = "_key"

@@ -12,9 +12,9 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from mosaik.admin.state.export.plain import COLLECTIONS, Plain, json_scalar
+from mosaik.admin.state.values import Record
 from mosaik.machines.schema.model import Alternative, ClassKind, Constant, Container, Type, tag_of
-from mosaik.state.export.plain import COLLECTIONS, Plain, json_scalar
-from mosaik.state.values import Record
 
 DECIMAL_DIGITS: Final = 38
 _MAX_INTEGER: Final = 2**63 - 1

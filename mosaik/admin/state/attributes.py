@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from mosaik.admin.state.declared import Mask, Masks
+from mosaik.admin.state.values import NoValue, StandIns
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.cells import CellCodec, find_header
 from mosaik.machines.machine.evaluation.effects import decode_effects
@@ -15,8 +17,6 @@ from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.schema.spec import contents_of
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.state.declared import Mask, Masks
-from mosaik.state.values import NoValue, StandIns
 
 
 def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:

@@ -8,9 +8,9 @@ from enum import Enum
 from math import isfinite
 from typing import Any, Final
 
+from mosaik.admin.state.values import EnumMember, NoValue, Record
 from mosaik.encoding.clocks import show_clock
 from mosaik.primitives.call_names import NAME_FIELD
-from mosaik.state.values import EnumMember, NoValue, Record
 
 _MAX_DEPTH: Final = 100
 #: Python refuses to convert much larger integers to decimal.

@@ -3,10 +3,10 @@
 `StateReader` reads a backup. For a running group, use `Operator.state` and `Operator.state_history`.
 """
 
-from mosaik.state.changes import RowChange
-from mosaik.state.reader import StateReader
-from mosaik.state.state import AttributeReport, State
-from mosaik.state.values import EnumMember, NoValue, Record
+from mosaik.admin.state.changes import RowChange
+from mosaik.admin.state.reader import StateReader
+from mosaik.admin.state.state import AttributeReport, State
+from mosaik.admin.state.values import EnumMember, NoValue, Record
 
 __all__ = [
     "AttributeReport",

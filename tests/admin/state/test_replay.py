@@ -13,14 +13,14 @@ from typing import Annotated, Any
 import pytest
 
 from mosaik import CommandFailed, Machine, Rejected, Since, Table, command
+from mosaik.admin.state import EnumMember, NoValue, Record, StateReader, changes
+from mosaik.admin.state.attributes import Attributes
+from mosaik.admin.state.replay import Replay
 from mosaik.cli import main
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.replica.apply.host import MachineHost
-from mosaik.state import EnumMember, NoValue, Record, StateReader, changes
-from mosaik.state.attributes import Attributes
-from mosaik.state.replay import Replay
 from tests.planting import edits, returns
 from tests.replica.snapshots.sole_voter import force_new_cluster, running
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Final
 
+from mosaik.admin.state.values import Record
 from mosaik.encoding.masking import Declared, Masked, Parts, masked
 from mosaik.encoding.text_classes import SECRET
 from mosaik.encoding.text_form import SECRET_LABEL
@@ -22,7 +23,6 @@ from mosaik.machines.schema.model import (
     tag_of,
 )
 from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
-from mosaik.state.values import Record
 
 Mask = Callable[[Any], Any]
 #: Stands for the type of an excluded field in the key of an index.

@@ -4,10 +4,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
-from mosaik.machines.schema.model import ANY, Container, Type
-from mosaik.state.attributes import Attributes
-from mosaik.state.export.columns import Column, Heading
-from mosaik.state.export.plain import (
+from mosaik.admin.state.attributes import Attributes
+from mosaik.admin.state.export.columns import Column, Heading
+from mosaik.admin.state.export.plain import (
     COLLECTIONS,
     KEY_COLUMN,
     Plain,
@@ -15,7 +14,8 @@ from mosaik.state.export.plain import (
     item_type,
     json_text,
 )
-from mosaik.state.values import NoValue, Record
+from mosaik.admin.state.values import NoValue, Record
+from mosaik.machines.schema.model import ANY, Container, Type
 
 _VALUE_COLUMN: Final = "value"
 #: A batch takes no further row once it has this many rows, or stored bytes.

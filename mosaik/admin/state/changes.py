@@ -13,6 +13,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mosaik.admin.state.attributes import Attributes
+from mosaik.admin.state.declared import Masks
+from mosaik.admin.state.replay import Replay, effects_of
+from mosaik.admin.state.text import key_matcher
+from mosaik.admin.state.values import NoValue
 from mosaik.encoding.masking import MASK, Masked
 from mosaik.machines.machine.cells import is_same_cell
 from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
@@ -24,11 +29,6 @@ from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.pack import PACK_PREFIX, calls_in
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
-from mosaik.state.attributes import Attributes
-from mosaik.state.declared import Masks
-from mosaik.state.replay import Replay, effects_of
-from mosaik.state.text import key_matcher
-from mosaik.state.values import NoValue
 from mosaik.state_machine.protocol.calls import name_of
 
 

@@ -9,13 +9,13 @@ from typing import Any, Final, Literal
 import msgspec
 
 from mosaik.admin.progress import ProgressTracker, no_progress
+from mosaik.admin.state.attributes import Attributes, unknown_attribute
+from mosaik.admin.state.export.directory import write_directory
+from mosaik.admin.state.text import key_matcher
+from mosaik.admin.state.values import NoValue
 from mosaik.errors import ConfigError
 from mosaik.machines.schema.model import Container, Field, Index, Schema, spell, tag_of
 from mosaik.machines.schema.renames import renamed_schema
-from mosaik.state.attributes import Attributes, unknown_attribute
-from mosaik.state.export.directory import write_directory
-from mosaik.state.text import key_matcher
-from mosaik.state.values import NoValue
 from mosaik.storage.backup.point import Moment
 
 

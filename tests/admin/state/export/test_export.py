@@ -15,13 +15,13 @@ import pydantic
 import pytest
 
 from mosaik import ConfigError, IndexOf, Machine, StoredAs, Table, command
+from mosaik.admin.state import State, StateReader
+from mosaik.admin.state.export import table
 from mosaik.cli import main
 from mosaik.errors import CodecError
 from mosaik.machines.machine.sweeps.planning import start_sweeps
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
 from mosaik.machines.schema.model import Schema
-from mosaik.state import State, StateReader
-from mosaik.state.export import table
 from tests.platforms import needs_posix
 from tests.support.members import SERVING, Members
 

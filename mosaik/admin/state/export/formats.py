@@ -7,8 +7,8 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from mosaik._util.arrow import load_arrow
-from mosaik.state.export.columns import DECIMAL_DIGITS, Heading, Kind
-from mosaik.state.export.plain import json_scalar, json_text
+from mosaik.admin.state.export.columns import DECIMAL_DIGITS, Heading, Kind
+from mosaik.admin.state.export.plain import json_scalar, json_text
 
 Batches = Iterable[list[list[Any]]]
 Writer = Callable[[BinaryIO, list[Heading], Batches], None]
