@@ -46,8 +46,8 @@ from mosaik.services.server.operations import Operation
 from mosaik.services.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.state_machine.protocol.calls import Returning
 from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
-from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.backup.file import write_backup
 
 C = TypeVar("C")

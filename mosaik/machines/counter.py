@@ -9,12 +9,8 @@ from blake3 import blake3
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest
-from mosaik.state_machine.protocol.state_machine import (
-    ApplyContext,
-    Hasher,
-    StateMachine,
-    has_complete_snapshots,
-)
+from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
+from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 
 _SIGNATURE: Final = Digest("mosaik.machines.Counter")
 _value_codec: Final[Codec[int]] = PlainCodec(int)

@@ -19,13 +19,9 @@ from mosaik.encoding.type_info import find_unhashable
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import Command, Query
-from mosaik.state_machine.protocol.state_machine import (
-    ApplyContext,
-    Hasher,
-    Internals,
-    StateMachine,
-    has_complete_snapshots,
-)
+from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
+from mosaik.state_machine.protocol.internals import Internals, default_internals
+from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.state_machine.values.segmented_dict import SegmentedDict
 
 K = TypeVar("K")
@@ -212,9 +208,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     def _mosaik_internals(self) -> Internals:
         is_plain = self._is_plain and type(self).apply is Map[K, V].apply
-        return (
-            super()._mosaik_internals()._replace(apply_plain=self._insert_all if is_plain else None)
-        )
+        return default_internals(self)._replace(apply_plain=self._insert_all if is_plain else None)
 
     def _insert_all(self, commands: Iterable[MapCommand[K, V]]) -> list[V | None]:
         """Apply the first commands, as long as they are inserts. Keys and values must be `_PLAIN`."""

@@ -4,11 +4,8 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from mosaik.primitives.ids import Digest
-from mosaik.state_machine.protocol.state_machine import (
-    ApplyContext,
-    StateMachine,
-    has_complete_snapshots,
-)
+from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
 
 _SIGNATURE: Final = Digest("mosaik.machines.NoOp")
 

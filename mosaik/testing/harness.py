@@ -33,8 +33,9 @@ from mosaik.primitives.position import Applied, Cursor
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.state_machine.protocol.calls import Returning, preview
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
-from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
 from mosaik.testing.machines.real_dicts import require_same_answer

@@ -23,7 +23,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.apply.replay import clock as clock_module
 from mosaik.replica.apply.replay.clock import LeaderClock
-from mosaik.state_machine.protocol.state_machine import Timers
+from mosaik.state_machine.protocol.timers import Timers
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode
 from tests.support.probes import requests_of

@@ -16,7 +16,7 @@ from mosaik.errors import ClusterLost, Compacted, LeaseLost, Rejected
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import GetClaim, Grant, Renew, Revoke
 from mosaik.primitives.peer import SecretKey
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from tests.replica.snapshots.sole_voter import force_new_cluster
 from tests.support.fakes import KEY, fast
 from tests.support.members import AnyGroup, Member, Members, Settings

@@ -21,7 +21,7 @@ from mosaik.primitives.access import Caller
 from mosaik.primitives.position import Cursor
 from mosaik.services.server.wire import Kind
 from mosaik.state_machine.protocol.events import INTERNAL, EventRequest
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from tests.client.credentials import OPS, OTHER, READER, WEB
 from tests.client.raw_links import ask, is_denial, raw_link
 from tests.support.fakes import KEY

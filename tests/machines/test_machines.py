@@ -14,7 +14,8 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
 from mosaik.primitives.position import Cursor
-from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.protocol.internals import internals_of
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
 
 def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> Any:

@@ -32,7 +32,7 @@ from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.pack import Pack
 from mosaik.state_machine.protocol.calls import name_of
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 
 _json_option: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print the JSON on one line."

@@ -14,7 +14,7 @@ from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.primitives.access import ROLES, Role
 from mosaik.replica.identity.credential import Credential
 from mosaik.replica.identity.key import GroupKey
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 
 
 @click.command()

@@ -32,7 +32,7 @@ from mosaik.errors import MosaikError
 from mosaik.groups import Group
 from mosaik.machines.key_value.requests import KeyValueCommand, SetDefaultQuota
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 
 #: The memory for everything but the keys: the interpreter, the history, sessions and buffers.
 RESERVED_MEMORY: Final = 128 << 20

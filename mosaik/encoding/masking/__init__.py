@@ -7,7 +7,7 @@ command from assigning a `str` to a field that is declared as `SecretStr`. `mask
 `Declared`, replaces each secret with `MASK`, and leaves out each field with ``exclude=True``.
 
 There is one walk, and one kind of `Declared` for each source of types. `declared` reads the annotations of
-the application's code. `mosaik.admin.state.declared` reads the schema in the log, for tools that lack that code.
+the application's code. `mosaik.admin.state.declared` reads the schema in the log, for tools without it.
 
 Only outputs call this package. Commands, queries and watches carry their values unmasked.
 """

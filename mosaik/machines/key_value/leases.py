@@ -56,7 +56,8 @@ from mosaik.machines.key_value.results import (
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 from mosaik.state_machine.protocol.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory
-from mosaik.state_machine.protocol.state_machine import ApplyContext, Timers
+from mosaik.state_machine.protocol.state_machine import ApplyContext
+from mosaik.state_machine.protocol.timers import Timers
 
 #: About the bytes of memory that a lease takes besides its strings.
 LEASE_OVERHEAD: Final = 400

@@ -56,14 +56,9 @@ from mosaik.machines.key_value.store import Store
 from mosaik.machines.key_value.transactions import apply_put, apply_transaction, check_put
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.events import MIN_HISTORY_BYTES, EventHistory, Item
-from mosaik.state_machine.protocol.state_machine import (
-    ApplyContext,
-    Hasher,
-    Internals,
-    StateMachine,
-    StateSize,
-    has_complete_snapshots,
-)
+from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
+from mosaik.state_machine.protocol.internals import Internals, StateSize, default_internals
+from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.state_machine.values.result_codec import TypedResults
 
 _LeaseResult = LeaseInfo | LeaseIds | Claim | Claimants | LockState
@@ -127,7 +122,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         return KeyValueResult
 
     def _mosaik_internals(self) -> Internals:
-        inherited, store = super()._mosaik_internals(), self._store
+        inherited, store = default_internals(self), self._store
         # The code of a subclass may put anything in a result.
         are_exact = all(
             getattr(type(self), name) is getattr(KeyValue, name)

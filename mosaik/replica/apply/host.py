@@ -19,7 +19,7 @@ from mosaik.replica.calls.results import Pending, Watch
 from mosaik.replica.port import CorePort
 from mosaik.replica.sessions.keys.table import KeyUsage
 from mosaik.state_machine.protocol.context import ApplyContext
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 
 
 class _Requests(Protocol):

@@ -42,8 +42,9 @@ from mosaik.state_machine.protocol.events import (
     size_of,
 )
 from mosaik.state_machine.protocol.holds import Holds, Scope
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.keys import bounds_of, prefix_range, text_sort_key
-from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
 #: The bytes that a pushed event counts besides its key and values. That makes at most 1,024 in a page.
 _EVENT_OVERHEAD: Final = 256

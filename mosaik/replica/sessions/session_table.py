@@ -68,8 +68,9 @@ from mosaik.replica.sessions.idempotency import (
 from mosaik.replica.sessions.keys.pages import PageStore
 from mosaik.replica.sessions.keys.table import FirstUse, KeysAhead, KeyTable
 from mosaik.replica.sessions.purge_state import PurgeState, PurgeStep, step_codec
+from mosaik.state_machine.protocol.internals import internals_of, result_codec_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
-from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.values.result_codec import (
     NO_OUTCOME,
     NO_RESULT,

@@ -36,8 +36,9 @@ from mosaik.replica.apply.applier import AnyMachine
 from mosaik.replica.sessions.keys.pages import PageStore
 from mosaik.replica.sessions.keys.table import KeyRow, KeyTable, size_of_key_row
 from mosaik.replica.sessions.session_table import SessionImage, SessionState, size_of_row
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
-from mosaik.state_machine.protocol.state_machine import Hasher, internals_of
+from mosaik.state_machine.protocol.state_machine import Hasher
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import BLOCK_SIZE
 

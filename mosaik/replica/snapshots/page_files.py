@@ -50,7 +50,7 @@ from mosaik.replica.snapshots import contents
 from mosaik.replica.snapshots.inventory import index_of
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.resume import ResumePoint, may_be_durable
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.storage.data_dir.pages import delete_pages, pages_directory
 from mosaik.storage.page_file import PageFile
 from mosaik.storage.snapshots.archive import SnapshotArchive

@@ -12,8 +12,9 @@ from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.replica.calls.encoded_result import EncodedAnswer, EncodedResult
 from mosaik.services.server.wire import MAX_PAYLOAD
 from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.protocol.internals import internals_of, result_codec_of
 from mosaik.state_machine.protocol.returned import ReturnedReader
-from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.values.result_codec import ResultCodec, is_error
 from mosaik.state_machine.values.unknown import replace_unknown_literals
 from mosaik.transport.contract import MAX_FRAME

@@ -7,7 +7,8 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.services.server.wire import MAX_PAYLOAD
 from mosaik.state_machine.protocol.calls import Query
-from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.protocol.internals import internals_of
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
 
 class QueryCodec:

@@ -36,7 +36,7 @@ from mosaik.services.status.reports import (
     SnapshotReport,
     TransferReport,
 )
-from mosaik.state_machine.protocol.state_machine import StateSize, internals_of
+from mosaik.state_machine.protocol.internals import StateSize, internals_of
 
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(

@@ -15,7 +15,7 @@ from mosaik.primitives.machine_spec import MAX_MACHINE_VERSION, MAX_SPEC_BYTES, 
 from mosaik.replica.apply.task_reports import TaskHealth
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.telemetry.limits import LimitReport
-from mosaik.state_machine.protocol.state_machine import StateSize
+from mosaik.state_machine.protocol.internals import StateSize
 
 #: The part of a limit from which the status warns.
 NEARLY_FULL: Final = 0.8

@@ -34,7 +34,7 @@ from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.services.backup.service import shipper_of
 from mosaik.services.status.log_sizes import watch_log_sizes
 from mosaik.services.status.problems.resources import describe_shortage
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.storage.url import StorageURL
 
 log = logging.getLogger("mosaik.groups")

@@ -14,8 +14,9 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.primitives.position import Cursor
 from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
-from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 _Machine: TypeAlias = StateMachine[Any, Any, Any]

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from mosaik.errors import ERROR_RESULTS, CodecError, ErrorResult
 from mosaik.state_machine.protocol.factory import create_machine
-from mosaik.state_machine.protocol.state_machine import result_codec_of
+from mosaik.state_machine.protocol.internals import result_codec_of
 from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 
 

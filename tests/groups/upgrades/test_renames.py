@@ -10,7 +10,7 @@ import pytest
 from mosaik import IdempotencyConflict, Unknown
 from mosaik.errors import ConfigError
 from mosaik.machines.schema.calls.retired import recorded_calls
-from mosaik.state_machine.protocol.state_machine import result_codec_of
+from mosaik.state_machine.protocol.internals import result_codec_of
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
 from tests.groups.upgrades.rollout import UNTIL_TIMER, rollout

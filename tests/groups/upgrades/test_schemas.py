@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import GroupMismatch, GroupTerminated
-from mosaik.state_machine.protocol.state_machine import Internals
+from mosaik.state_machine.protocol.internals import Internals, default_internals
 from tests.groups.upgrades.support import (
     V1,
     V2,
@@ -41,7 +41,7 @@ class Unrecorded(V1):
         def schema(version: int) -> dict[str, str]:
             return {}
 
-        return super()._mosaik_internals()._replace(schema=schema)
+        return default_internals(self)._replace(schema=schema)
 
 
 def assert_names(error: BaseException | None, path: str) -> None:

@@ -14,7 +14,7 @@ from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.permissions import require_owner
 from mosaik.machines.key_value.store import Store
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from tests.machines.key_value.calls import apply, query, restored
 from tests.planting import Change, edits, returns, skips
 

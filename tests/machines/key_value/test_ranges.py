@@ -39,7 +39,7 @@ from mosaik.machines.key_value import (
     transactions,
 )
 from mosaik.state_machine.protocol.events import INTERNAL, MAX_PAGE_BYTES, EventRequest
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from tests.machines.key_value.calls import KEYS, apply, query, refusal, restored
 
 RAW = st.lists(

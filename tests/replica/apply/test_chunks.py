@@ -32,7 +32,7 @@ from mosaik.replica.apply.replay.executor import ReplayExecutor
 from mosaik.replica.apply.versions.code import MachineCode
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.state_machine.protocol import events
-from mosaik.state_machine.protocol.state_machine import Internals, internals_of
+from mosaik.state_machine.protocol.internals import Internals, internals_of
 from tests.planting import edits
 
 encode = Codec[Any](KeyValue().command_type).encode

@@ -19,7 +19,7 @@ from mosaik.machines.key_value.results import LeaseRecord
 from mosaik.replica.apply.replay.clock import LeaderClock
 from mosaik.services.server.wire import Kind, Replies
 from mosaik.state_machine.protocol.events import EventHistory, EventPage, EventRequest
-from mosaik.state_machine.protocol.state_machine import Timers
+from mosaik.state_machine.protocol.timers import Timers
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug
 

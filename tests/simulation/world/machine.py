@@ -10,7 +10,7 @@ import msgspec
 
 from mosaik.errors import Rejected
 from mosaik.machines import ApplyContext, Map
-from mosaik.state_machine.protocol.state_machine import Internals
+from mosaik.state_machine.protocol.internals import Internals
 from tests.simulation.checks.reference_map import REJECTED_KEY
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version

@@ -10,7 +10,7 @@ import pytest
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Claim, Item, Outcome, Page, Range
 from mosaik.primitives.position import Index
-from mosaik.state_machine.protocol.state_machine import result_codec_of
+from mosaik.state_machine.protocol.internals import result_codec_of
 from mosaik.state_machine.values.result_codec import ResultCodec
 
 

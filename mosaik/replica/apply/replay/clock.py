@@ -8,7 +8,7 @@ from sortedcontainers import SortedList
 
 from mosaik.errors import Offline
 from mosaik.replica.apply.kind import Propose
-from mosaik.state_machine.protocol.state_machine import Timers
+from mosaik.state_machine.protocol.timers import Timers
 
 #: The most timers to start in one turn of the event loop, after this node has become the leader.
 _STARTS_PER_TURN: Final = 500

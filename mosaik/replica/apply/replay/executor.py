@@ -17,8 +17,9 @@ from mosaik.replica.apply.versions.code import MachineCode
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.replica.telemetry.activity import CommandCounts
 from mosaik.state_machine.protocol.calls import preview, text_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
-from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
 from mosaik.state_machine.values.copying import detach
 from mosaik.state_machine.values.shapes import ATOMS
 

@@ -13,8 +13,8 @@ from mosaik.replica.port import CorePort
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.replica.telemetry.activity import CommandCounts
 from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
-from mosaik.state_machine.protocol.state_machine import internals_of
 
 
 class ReplayKind:

@@ -11,7 +11,7 @@ from mosaik.replica.apply.replay.clock import LeaderClock
 from mosaik.replica.apply.replay.repeats import RepeatFilter
 from mosaik.replica.apply.sweep_reports import SweepReport
 from mosaik.replica.port import CorePort, Reply
-from mosaik.state_machine.protocol.state_machine import Timers
+from mosaik.state_machine.protocol.timers import Timers
 
 
 class ReplayLeader:

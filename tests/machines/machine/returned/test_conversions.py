@@ -6,7 +6,7 @@ import pytest
 
 from mosaik import Unknown
 from mosaik.machines.machine.returned.classes import Gaps
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import release
 from tests.machines.machine.returned.shop import DURABLE, deploy, names_of

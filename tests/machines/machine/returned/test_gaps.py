@@ -13,7 +13,7 @@ from mosaik.errors import CodecError, ConfigError, Rejected, ResultUnavailable, 
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
 from mosaik.machines.machine.returned.values import Returned
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, release
 from tests.machines.machine.returned.shop import (

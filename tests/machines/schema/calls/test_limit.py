@@ -19,7 +19,7 @@ from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.machines.schema.calls import values
 from mosaik.machines.schema.calls.limit import CallLimit
 from mosaik.primitives.pack import Pack, encode_pack
-from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.value_limit import MAX_VALUES
 from tests.planting import Change, edits, returns
 
