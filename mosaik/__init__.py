@@ -2,12 +2,52 @@
 
 The packages form five layers. Each package imports only those that are listed before it:
 
-* **Base:** `errors`, `_system`, `_util`, `encoding`, `primitives`, `schema` and `config`.
-* **Core**, which replicates a `StateMachine`: `storage`, `state_machine`, `consensus`, `transport`,
-  `tickets`, `discovery` and `groups`.
-* **On the core:** `machines`, `admin`, `state`, `coordination`, `streams`, `monitoring` and `etcd`.
-* **Entry points:** `network`, `client`, `collections`, `web` and `blocking`.
-* **Tools:** `testing` and `cli`.
+**Base**
+
+* `errors`: the exception hierarchy.
+* `_system`: the calls that differ between Linux, macOS and Windows.
+* `_util`: helpers for files, threads, event loops and retries.
+* `encoding`: the MessagePack codec for typed values.
+* `primitives`: value types, such as ids, log entries and configurations.
+* `config`: the settings from a file, the environment and arguments.
+
+**Core**, which replicates a `StateMachine`
+
+* `storage`: the `Storage` protocol, its backends, and the formats of snapshots and backups.
+* `state_machine`: the base class `StateMachine`, and the encoding of states and results.
+* `consensus`: the Raft algorithm, without any I/O.
+* `transport`: authenticated connections between nodes.
+* `tickets`: the tickets that admit a node, and their validators.
+* `discovery`: the gossip by which nodes find each other.
+* `replica`: one running member, which connects consensus to its store, its peers and its state machine.
+* `services`: the status, the server for clients, the backup and the other services of a replica.
+* `groups`: the builder and the `Group` handle that an application holds.
+
+**On the core**
+
+* `machines`: `Machine` and its schema, and the built-in `Counter`, `Map` and `KeyValue`.
+* `admin`: the offline tools for stores, backups and the state that a backup holds.
+* `coordination`: leases, locks, elections and watches on a `KeyValue` group.
+* `streams`: typed messages from producers to consumers, without consensus.
+* `monitoring`: the metrics, the health checks and the dashboard.
+* `etcd`: a server for etcd's v3 protocol.
+
+**Entry points**
+
+* `network`: `Network`, which assembles one node.
+* `client`: `Client` and `Operator`, for a process that has no replica.
+* `collections`: replicated maps, sets and other collections.
+* `web`: helpers for web applications.
+* `blocking`: the API for programs that do not use ``await``.
+
+**Tools**
+
+* `testing`: clusters for crash tests, and the conformance kit for stores.
+* `cli`: the ``mosaik`` command.
+* `pytest_plugin`: the fixtures for an application's tests.
+* `__pyinstaller`: the hook with which PyInstaller freezes a program.
+
+The directory ``migrations`` holds the Alembic scripts of the SQL backends.
 
 docs/internals/architecture.md has a picture. docs/glossary.md defines the terms.
 

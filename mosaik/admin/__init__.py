@@ -7,4 +7,6 @@ The ``mosaik log`` and ``mosaik recover`` commands are built on these functions.
 - ``progress`` and ``report`` are described in `mosaik.admin.progress`.
 
 URLs in results have no password. Warnings go to the logger ``mosaik.admin``.
+
+`mosaik.admin.state` reads the state of a `Machine` from a backup, for the ``mosaik state`` commands.
 """

@@ -3,6 +3,7 @@
 * `StateMachine` is all that a group needs. It and `NoOp` are defined in `mosaik.state_machine`.
 * `machine/` has `Machine`: a plain class whose commands run on the leader alone. The log holds their
   *effects*, which is what they changed. It is built on the protocol.
+* `schema/` describes a `Machine` as plain data, and compares two of its releases.
 * `counter`, `map` and `key_value/` are the built-in machines. Each is an ordinary `StateMachine`.
 
 `Machine` and `KeyValue` are imported on first use, so that a group without them does not load them.

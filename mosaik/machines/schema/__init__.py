@@ -4,6 +4,7 @@
 * `compare` lists the differences between two schemas, and `verdicts` says what each one needs.
   They use `subtyping` and `renames`.
 * `calls/` rewrites encoded calls for a receiver with other code.
+* `constant_defaults` and `computed_defaults` tell whether a default is the same in every process.
 * `spec` reads and writes the `MachineSpec` in the log, whose `contents` are a schema with its defaults and
   its `history`. `spec_changes` says in words how two of those differ.
 

@@ -85,7 +85,7 @@ class Internals(NamedTuple):
         default_quota: Returns the default quota of a `KeyValue` store or 0, and None if the store is empty.
         max_command_bytes: The largest encoded command, if that is less than an entry can hold.
         command_limit: The limit on the values in a command of a `Machine`.
-        query_limit: Likewise for its queries.
+        query_limit: The limit on the values in a query of a `Machine`.
         encode_answer: Encodes the result of the latest query within that query's time limit, or raises
             `TimeLimitExceeded`. It returns no bytes for a result that cannot be encoded.
         keep_checked: Gets each long command that has passed the member's check.
@@ -93,7 +93,7 @@ class Internals(NamedTuple):
         describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
         describe_undecodable: Returns why a peer's or a client's command could not be decoded.
         reset: Takes the place of the machine's `reset`, if that refuses callers once it has joined.
-        restore: Likewise for `restore`.
+        restore: Takes the place of the machine's `restore`, if that refuses callers once it has joined.
         returned: Only a `Machine` has it. It returns the reader of results and events under a spec, or for
             None under the spec that is in force on this instance.
     """
