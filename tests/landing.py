@@ -41,10 +41,9 @@ LIMITS: Final = {
     "tests/testing/storage/test_race.py": inf,
     # A purge that claims success.
     "tests/services/purge/test_erasure.py": inf,
-    # Upgrades of mosaik, and of an application.
+    # Upgrades of mosaik, and a rolling upgrade of an application on real processes.
     "tests/golden/": inf,
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
-    "tests/groups/upgrades/": inf,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
     # The number of calls that a write and a read take.
