@@ -1,4 +1,7 @@
-"""The refusal of the data, peers and clients of mosaik 0.12 and earlier, with which no later release runs.
+"""The refusal of old releases: the peers and clients of mosaik 0.13, and everything of 0.12 and earlier.
+
+0.13 states the same protocol versions as 0.14, so it is recognized by the fields that its messages lack.
+Its data still opens.
 
 Each stored format begins with a number, which its reader checks before it decodes or writes anything else.
 A lower number raises `old_data_error`. That is never a `CorruptEntry` or an `InvalidSnapshot`, so no repair,
@@ -29,6 +32,15 @@ OLD_PEER: Final = (
 OLD_CLIENT: Final = (
     "this node does not serve mosaik 0.12 or earlier. Install the node's release of mosaik for this client, "
     f"command or consumer. {_GUIDE}"
+)
+#: What a member of 0.13 is told after its id, and what a client or an operator of 0.13 is told.
+SKIPPED_PEER: Final = (
+    "runs mosaik 0.13, which does not run beside 0.15. "
+    "Upgrade every member and client to 0.14 first, and only then to 0.15"
+)
+SKIPPED_CLIENT: Final = (
+    "this client runs mosaik 0.13, which a member of 0.15 does not serve. "
+    "Upgrade the client to 0.14, which works with members of 0.13, 0.14 and 0.15"
 )
 #: Follows an error that an old node causes too. Such a node does not name its release.
 IF_OLD: Final = f"If it runs mosaik 0.12 or earlier, it must be upgraded. {_GUIDE}"

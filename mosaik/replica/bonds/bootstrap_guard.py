@@ -18,6 +18,8 @@ summarizes what else the node knows in a gate:
 * *Closed permanently*: a peer has proved that it runs the same machine under the same key with
   other parameters, validators or commands. The node may still join its own group. If no peer offers
   that, the group ends with `GroupMismatch`.
+* *Closed by an incompatible release*: a peer has proved that it runs this group, and was turned away for
+  its release of mosaik. It may have a log, so the gate stays closed until it bonds, even while it is down.
 * *Closed by an unserved log*: the store holds a log with commands and the same key or machine, and no
   group on this node runs it. The key or the machine has probably changed. If nothing else prevents the
   bootstrap, and the log is still unserved `JOIN_TIMEOUT` seconds later, the group ends with
@@ -152,8 +154,9 @@ class BootstrapGuard:
                 self.earlier_cluster = self.earlier_cluster or self.search.result()
             self.search = None
         may_have_data = self._blocking_logs or self.earlier_cluster or self.search
+        may_run_elsewhere = self._claimants or self._mismatch or self._mesh.incompatible
         self._gate = BootstrapGate(
-            closed=bool(dialling or self._claimants or self._mismatch or may_have_data),
+            closed=bool(dialling or may_run_elsewhere or may_have_data),
             isolated=unreached and self._config.consensus.bootstrap_expect is None,
         )
         return self._gate
@@ -214,7 +217,11 @@ class BootstrapGuard:
             )
         if waited < _DELAYS_BEFORE_WARNING * consensus.bootstrap_delay + consensus.election_timeout:
             return
-        if self._claimants:
+        if self._mesh.incompatible:
+            self._warn_once(
+                "incompatible", f"not bootstrapping: {describe_incompatible(self._mesh)}"
+            )
+        elif self._claimants:
             peers = _format_peers(self._claimants)
             self._warn_once(
                 "claimed",
@@ -290,6 +297,15 @@ class BootstrapGuard:
         if topic not in self._logged:
             self._logged.add(topic)
             log.warning("%s: %s", self._config, text)
+
+
+def describe_incompatible(mesh: Mesh) -> str:
+    """Name the peers whose release of mosaik keeps this node from bootstrapping, and the remedy."""
+    return (
+        f"the group may already exist on {_format_peers(sorted(mesh.incompatible))}, with a release of "
+        "mosaik that does not run beside this one. Upgrade through each release in turn. If those nodes "
+        "are gone and held no data, restart this node"
+    )
 
 
 def format_some(names: list[str]) -> str:

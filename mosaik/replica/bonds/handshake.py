@@ -24,11 +24,11 @@ from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, GroupError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_spec import Schema
-from mosaik.primitives.old_release import OLD_BOND_VERSION, OLD_PEER
+from mosaik.primitives.old_release import OLD_BOND_VERSION, OLD_PEER, SKIPPED_PEER
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.connection import SharedConnection
-from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
+from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import (
     MAX_HANDSHAKE,
     HandshakeEnd,
@@ -139,11 +139,12 @@ class Handshake:
         end = HandshakeEnd(proof, self._present(link, entry), self._versions, machine, schema)
         link.send(end_codec.encode(end))
 
-    def negotiate(self, link: Link, theirs: VersionRange) -> int:
+    def negotiate(self, link: Link, frame: HandshakeStart | HandshakeEnd) -> int:
         """Return the protocol version to use with a peer that has proved the key.
 
         Both ends log the error if there is none, so it names both.
         """
+        theirs = frame.versions
         version = self._versions.highest_common(theirs)
         if version is None:
             ours = self._versions
@@ -154,6 +155,10 @@ class Handshake:
                 CloseReason.INCOMPATIBLE_VERSION,
                 f"no common protocol version: {self._me.short} speaks {ours} and "
                 f"{link.remote.short} speaks {theirs}; {remedy}",
+            )
+        if not frame.machine.records_defaults:
+            raise HandshakeFailed(
+                CloseReason.INCOMPATIBLE_VERSION, f"{link.remote.short} {SKIPPED_PEER}"
             )
         return version
 

@@ -86,6 +86,7 @@ _DIAL_TIMEOUT: Final = 5.0
 _STABLE_AGE: Final = 10.0
 #: The most seconds between two checks for expired tickets, because the wall clock may jump.
 _MAX_RECHECK_INTERVAL: Final = 30.0
+_MAX_INCOMPATIBLE: Final = 256
 #: A peer that closes a link with one of these does not run the group that it lists.
 _NOT_A_MEMBER: Final = (
     CloseReason.INVALID_PROOF,
@@ -148,6 +149,8 @@ class Mesh:
         self.statuses: Final = PeerStatuses(bonds)
         #: The entries whose peers answered but did not prove the key.
         self._disproved: dict[PeerId, SignedPeerEntry | None] = {}
+        #: The peers that run this group with an incompatible release, and have not bonded since.
+        self.incompatible: Final[set[PeerId]] = set()
         self._redials: dict[PeerId, asyncio.Task[None]] = {}
         #: The known peers, as an ordered set.
         self._known: dict[PeerId, None] = {}
@@ -432,13 +435,25 @@ class Mesh:
         entry, end = await self._handshake.initiate(
             link, self._node.entry(), ours, HANDSHAKE_TIMEOUT
         )
-        version = self._handshake.negotiate(link, end.versions)
+        version = self._negotiate(link, self._newest(entry), end)
         differing = self._schemas.first_difference(ours, end.machine)
         if differing and self._admission.allows(self._newest(entry)):
             error = self._schemas.record(link.remote, end.machine, differing, end.schema)
             self._listener.wake()
             raise HandshakeFailed(CloseReason.SCHEMA_MISMATCH, str(error))
         return entry, end, version
+
+    def _negotiate(
+        self, link: Link, entry: SignedPeerEntry, frame: HandshakeStart | HandshakeEnd
+    ) -> int:
+        """Return the protocol version, or remember that the peer is `incompatible` and refuse it."""
+        try:
+            return self._handshake.negotiate(link, frame)
+        except HandshakeFailed:
+            # The key may be public, so a peer without the tickets must not prevent a bootstrap.
+            if len(self.incompatible) < _MAX_INCOMPATIBLE and self._admission.allows(entry):
+                self.incompatible.add(link.remote)
+            raise
 
     async def _compare(self, link: Link, entry: SignedPeerEntry, other: Digest) -> None:
         # Check again: the redial may have started for an older entry, which listed this group.
@@ -466,7 +481,7 @@ class Mesh:
             if other is not None:
                 await self.comparisons.answer(link, other, admitted=self._admission.allows(entry))
                 return
-            version = handshake.negotiate(link, start.versions)
+            version = self._negotiate(link, entry, start)
             self._resolve_duplicate(link)
             if not self._admission.allows(entry):
                 raise HandshakeFailed(CloseReason.NOT_ALLOWED, NO_TICKET)
@@ -553,6 +568,7 @@ class Mesh:
             other.introduce(entry)
             bond.introduce(other.peer())
         self.bonds.add(bond)
+        self.incompatible.discard(bond.remote)
         self.keys.on_bonded(bond, link, theirs.proof)
         self._pacer.on_bonded(bond.remote)
         self._schemas.on_bonded(bond)

@@ -58,7 +58,5 @@ def _why_stuck(running: RunningGroup, peer: bytes) -> str:
         return "is unavailable, and cannot confirm the deletion"
     if (reply := running.mesh.statuses.recent(peer)) is None:
         return ""
-    if reply.backup is None:
-        return f"runs mosaik {reply.release}, and can confirm the deletion only after an upgrade"
     codes = sorted(BLOCKING_PURGE.intersection(reply.all_problems))
     return f"reports {', '.join(codes)}" if codes else ""

@@ -15,10 +15,11 @@ from typing import Annotated, ClassVar, Protocol, TypeVar
 import msgspec
 
 from mosaik.consensus import last_resort
-from mosaik.errors import GroupError, Offline, UnknownMember
+from mosaik.errors import GroupError, GroupMismatch, Offline, UnknownMember
 from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
+from mosaik.primitives.old_release import SKIPPED_CLIENT
 from mosaik.replica.apply.task_reports import TaskFilter, TaskReport
 from mosaik.replica.identity.config import SETTINGS
 from mosaik.replica.identity.credential import CallerName
@@ -51,7 +52,6 @@ from mosaik.services.purge.progress import (
 )
 from mosaik.services.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.services.status.build import is_available, is_connected
-from mosaik.services.status.problems.catalog import NOTICES
 from mosaik.services.status.problems.members import is_fenced
 
 T = TypeVar("T")
@@ -68,17 +68,15 @@ class GetStatus(_Operation, frozen=True, tag=0):
     """Report the member's view of the group."""
 
     is_read: ClassVar[bool] = True
-    #: False from mosaik 0.13, whose `status --wait` would wait for the `NOTICES` to end.
+    #: False from mosaik 0.13, which is turned away.
     knows_notices: bool = False
 
     async def run(self, running: RunningGroup) -> GroupReport:
+        if not self.knows_notices:
+            raise GroupMismatch(SKIPPED_CLIENT)
         # An operator may ask only once, and stop a node if all is well. So detect a frozen member now.
         await running.mesh.statuses.probe()
-        report = await inspect_group(running)
-        if self.knows_notices:
-            return report
-        known = tuple(each for each in report.problems if each.code not in NOTICES)
-        return msgspec.structs.replace(report, problems=known)
+        return await inspect_group(running)
 
 
 class RemoveMember(_Operation, frozen=True, tag=1):

@@ -57,7 +57,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         key: The fingerprint, in hex, of the newest group key that it has proved to this node, or None
             if it is not connected.
         backend: The scheme of its store's URL, such as ``"lmdb"``, or else the name of its `Storage`
-            class. None if it has not said, like mosaik 0.13, or its store is closed. Provisional.
+            class. None if it has not said, or if its store is closed. Provisional.
         log_bytes: Its `LogReport.size`, or None if unknown. Provisional.
     """
 

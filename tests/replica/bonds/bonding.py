@@ -9,13 +9,20 @@ from mosaik.groups import GroupConfig, GroupKey
 from mosaik.machines import NoOp
 from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.replica.bonds.versions import SUPPORTED
-from mosaik.replica.bonds.wire import HandshakeEnd, HandshakeStart, end_codec, start_codec
+from mosaik.replica.bonds.wire import (
+    HandshakeEnd,
+    HandshakeStart,
+    MachineInfo,
+    end_codec,
+    start_codec,
+)
 from mosaik.transport import Link
 from tests.support.fakes import KEY, FakeNode, fast
 from tests.support.members import DISKLESS, AnyGroup, Member, Members, Settings
 
 CONFIG = fast(max_missed_heartbeats=3)
 GROUP = GroupConfig(KEY, CONFIG, NoOp().signature())
+MACHINE = MachineInfo(records_defaults=True)
 BONDING = DISKLESS | Settings(machine=NoOp, consensus=CONFIG)
 
 
@@ -58,6 +65,7 @@ def start(node: FakeNode, link: Link, key: GroupKey = KEY, **changes: Any) -> by
         "entry": node.entry().raw,
         "own_group": None,
         "versions": SUPPORTED,
+        "machine": MACHINE,
     }
     return start_codec.encode(HandshakeStart(**{**fields, **changes}))
 
@@ -71,4 +79,4 @@ def handshake_reply(node: FakeNode, link: Link, key: GroupKey, entry: FakeNode) 
         network=node.network_id,
         group=GROUP.group_id,
     )
-    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, SUPPORTED))
+    return end_codec.encode(HandshakeEnd(proof, entry.entry().raw, SUPPORTED, MACHINE))

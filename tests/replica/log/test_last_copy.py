@@ -146,7 +146,7 @@ async def test_member_with_lost_snapshot_prunes_only_if_a_peer_has_all_that_it_c
             await victim.group.when().online()
 
 
-@pytest.mark.parametrize("is_restored", [False, True], ids=["0.13", "restored"])
+@pytest.mark.parametrize("is_restored", [False, True], ids=["only pruned", "restored"])
 @pytest.mark.parametrize("term", [1, 2])
 async def test_peer_replaces_lost_snapshot_only_with_restored_state_and_entry_of_same_term(
     term: int, is_restored: bool

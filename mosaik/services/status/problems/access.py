@@ -114,7 +114,7 @@ def with_tickets(found: list[Problem], report: GroupReport) -> list[Problem]:
 
 
 def ticket_file_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield a problem that peers are not told: 0.13 takes a member with an unknown code for unhealthy."""
+    """Yield a problem that peers are not told: they would take a member with this code for unhealthy."""
     if running.node.has_bad_ticket_file:
         yield describe(TEXTS, "ticket_not_loaded")
 

@@ -56,8 +56,7 @@ BACKGROUND_PROBLEMS: Final = frozenset(
     }
 )
 
-#: The background problems that mosaik 0.13 does not know, and would wait for. Its members and its
-#: operators are not told of them; see `StatusReply.notices` and `GetStatus`.
+#: The background problems that a member sends in `StatusReply.notices`, and not among its ``problems``.
 NOTICES: Final = frozenset({"backup_split", *log_time.TEXTS})
 
 #: A member that reports one of these does not help the quorum.

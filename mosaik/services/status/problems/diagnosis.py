@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from mosaik.consensus import View, last_resort
 from mosaik.replica.apply.task_reports import TaskHealth
+from mosaik.replica.bonds.bootstrap_guard import describe_incompatible
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.backup.problems import backup_problems
 from mosaik.services.status.limits import NODE_LIMITS
@@ -90,7 +91,9 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         return
     if not report.members:
         waiting, progress = view.bootstrap_progress, ""
-        if waiting is not None and waiting.candidates < waiting.expected:
+        if running.mesh.incompatible:
+            progress = f": {describe_incompatible(running.mesh)}"
+        elif waiting is not None and waiting.candidates < waiting.expected:
             progress = f": {waiting.candidates} of the {waiting.expected} expected nodes have met"
         yield problem("not_bootstrapped", progress=progress)
         return

@@ -38,8 +38,6 @@ async def test_offset_is_reported_and_recorded(
             ("log_time_offset", True)
         ]
         assert _find_obstacle(report, 1, 0) is None
-        # Neither an operator nor a member of 0.13 would know the code.
-        assert (await GetStatus().run(replica_of(group))).problems == ()
         assert describe_to_peer(replica_of(group)).problems == ()
         offsets = [await bucket.read_clock_offset(remote.coverage().runs[-1])]
         remote.objects.clear()

@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.services.backup.service import describe_backup
@@ -21,7 +20,7 @@ from tests.services.backup.shipping.remote import (
     ship_first_base,
 )
 from tests.support.members import AnyGroup, Members
-from tests.support.probes import mesh_of, replica_of
+from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
 
@@ -36,9 +35,7 @@ async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
         report = await group.inspect()
         assert [each.code for each in report.problems] == [code]
         assert _find_obstacle(report, 3, 0) is None
-    assert describe_to_peer(replica_of(stray)).problems == (), (
-        "0.13 would call the member unhealthy"
-    )
+    assert describe_to_peer(replica_of(stray)).problems == ()
     link_of(stray)._objects = remote.objects
     await add(leader)
     await until(lambda: not problems(stray))
@@ -112,14 +109,3 @@ async def test_purge_without_a_check_overlooks_a_copy(
     edits(function, check, "False").plant(monkeypatch)
     with pytest.raises(AssertionError, match="overlooked"):
         await purge_beside_a_stray_copy(members, remote, is_reachable=is_reachable)
-
-
-@pytest.mark.slow
-async def test_purge_names_a_member_that_cannot_confirm_the_deletion(
-    members: Members, remote: Remote
-) -> None:
-    leader, old, _ = await ship_first_base(members, remote, 3)
-    assert (await leader.purge(backups=True)).is_complete
-    mesh_of(old).statuses.describe = lambda: replace(describe_to_peer(replica_of(old)), backup=None)
-    (obstacle,) = (await report_purge(replica_of(leader))).obstacles
-    assert "only after an upgrade" in obstacle

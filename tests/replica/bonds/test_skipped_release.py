@@ -1,0 +1,102 @@
+"""Members, clients and operators whose messages are those of mosaik 0.13 are turned away."""
+
+import asyncio
+import logging
+
+import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from mosaik import GroupMismatch
+from mosaik._util.logging import RateLimitedLog
+from mosaik.errors import LinkClosed
+from mosaik.machines import Counter
+from mosaik.primitives.old_release import SKIPPED_CLIENT, SKIPPED_PEER
+from mosaik.replica.bonds import mesh
+from mosaik.replica.bonds.bootstrap_guard import CLAIM_TIMEOUT
+from mosaik.services.server.operations import GetStatus
+from tests.client.raw_links import HEADER, raw_link
+from tests.replica.bonds.discovering import add_node, count_to_seven, has_log
+from tests.replica.identity.validator import Validator
+from tests.support.fakes import FakeStore, fast
+from tests.support.members import SERVING, AnyGroup, Member, Members
+from tests.support.probes import mesh_of, replica_of
+from tests.tickets.steps import requiring
+from tests.waiting import until
+
+
+def imitate_0_13(group: AnyGroup) -> None:
+    schemas = mesh_of(group)._schemas
+    info = schemas.info
+    vars(schemas)["info"] = lambda: replace(info(), records_defaults=False)
+
+
+async def turned_away(group: AnyGroup) -> None:
+    await until(lambda: group.bonds().refused["INCOMPATIBLE_VERSION"] > 1)
+
+
+async def outwait_an_old_member(members: Members) -> tuple[Member, AnyGroup]:
+    """Return an old member that has stopped, and the group of a new node that has turned it away."""
+    old = await count_to_seven(members, storage=FakeStore)
+    imitate_0_13(old.group)
+    new = (await add_node(members, old)).join(consensus=fast(bootstrap_expect=1))
+    await turned_away(new)
+    await old.group.close()
+    await asyncio.sleep(2 * CLAIM_TIMEOUT)
+    return old, new
+
+
+async def test_node_that_turned_a_member_away_waits_until_that_member_is_upgraded(
+    members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
+    old, new = await outwait_an_old_member(members)
+    assert not has_log(new)
+    assert f"{old.peer.short} {SKIPPED_PEER}" in caplog.text
+    (problem,) = (await new.inspect()).problems
+    assert f"may already exist on {old.peer.short}" in problem.message
+    await old.start()
+    await new.when().online()
+    assert (await new.execute(Counter.Increment(1))).result == 8
+
+
+async def test_planted_node_that_forgets_the_member_bootstraps_a_second_cluster(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mesh, "_MAX_INCOMPATIBLE", 0)
+    _, new = await outwait_an_old_member(members)
+    assert has_log(new)
+
+
+async def test_empty_nodes_bootstrap_once_the_old_one_is_upgraded(members: Members) -> None:
+    members.voters = 2
+    old = await add_node(members)
+    imitate_0_13(old.join())
+    new = (await add_node(members, old)).join()
+    await turned_away(new)
+    await old.group.close()
+    await old.start()
+    assert (await new.execute(Counter.Increment(1))).result == 1
+
+
+async def test_old_peer_without_the_ticket_cannot_prevent_a_bootstrap(members: Members) -> None:
+    members.voters, steps = 2, requiring(Validator(b"v"))
+    first = await add_node(members, ticket=b"v")
+    first.join(steps=steps)
+    imitate_0_13((await add_node(members, first)).join(steps=steps))
+    await turned_away(first.group)
+    await (await add_node(members, first, ticket=b"v")).start(steps=steps)
+
+
+async def test_client_is_told_the_whole_remedy_at_its_first_request(members: Members) -> None:
+    link = await raw_link(await members.start(SERVING))
+    link.send(HEADER.pack(0, 0) + msgpack.encode([b"", 0, [], b"", b""]))
+    with pytest.raises(LinkClosed) as raised:
+        await link.receive(20)
+    assert raised.value.reason == SKIPPED_CLIENT
+
+
+async def test_operator_is_refused_the_status(members: Members) -> None:
+    member = await members.start(SERVING)
+    with pytest.raises(GroupMismatch, match=r"Upgrade the client to 0\.14"):
+        await GetStatus().run(replica_of(member.group))
