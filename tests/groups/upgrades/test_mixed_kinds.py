@@ -52,12 +52,12 @@ async def test_bootstrap_of_mixed_kinds_lets_only_one_kind_apply_commands(
     for machine in (kind, kind, other):
         await members.join(STABLE, machine=machine)
     await asyncio.sleep(10)
-    stopped = set[type]()
+    stopped = set[bool]()
     for member in members:
         if any(each.code == "ended" for each in (await member.group.inspect()).problems):
             with pytest.raises(GroupTerminated, match="with the same signature"):
                 await member.group.execute(ADD_ONE[type(member.machine)])
-            stopped.add(type(member.machine))
+            stopped.add(isinstance(member.machine, Machine))
     assert len(stopped) == 1
 
 

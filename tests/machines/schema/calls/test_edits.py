@@ -103,8 +103,7 @@ ADDITIONS = NEW_PARTS + NEW_MEMBERS
 
 
 def commands_of(module: Any) -> Calls:
-    commands = module.Shop()._mosaik_calls().commands
-    assert commands is not None
+    commands: Calls = module.Shop()._mosaik_calls().commands
     return commands
 
 

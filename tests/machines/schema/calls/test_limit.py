@@ -78,7 +78,7 @@ class Takes(Machine, name="takes"):
 
 def new_limit() -> CallLimit:
     limit = internals_of(Takes()).command_limit
-    assert limit is not None
+    assert isinstance(limit, CallLimit)
     return limit
 
 
