@@ -75,7 +75,7 @@ groups:
           description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
       - alert: MosaikMemberUnavailable
-        expr: mosaik_problems{code=~"member_unreachable|member_unhealthy|member_ticket_expired"} > 0
+        expr: mosaik_problems{code=~"member_unreachable|member_unhealthy|member_ticket_expired|incompatible_release"} > 0
         for: 10m
         labels:
           severity: warning

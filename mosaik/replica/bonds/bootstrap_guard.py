@@ -218,8 +218,11 @@ class BootstrapGuard:
         if waited < _DELAYS_BEFORE_WARNING * consensus.bootstrap_delay + consensus.election_timeout:
             return
         if self._mesh.incompatible:
+            peers = _format_peers(sorted(self._mesh.incompatible))
             self._warn_once(
-                "incompatible", f"not bootstrapping: {describe_incompatible(self._mesh)}"
+                "incompatible",
+                f"not bootstrapping: the group may already exist on {peers}, with a release of mosaik that "
+                "does not run beside this one. If those nodes are gone and held no data, restart this node",
             )
         elif self._claimants:
             peers = _format_peers(self._claimants)
@@ -297,15 +300,6 @@ class BootstrapGuard:
         if topic not in self._logged:
             self._logged.add(topic)
             log.warning("%s: %s", self._config, text)
-
-
-def describe_incompatible(mesh: Mesh) -> str:
-    """Name the peers whose release of mosaik keeps this node from bootstrapping, and the remedy."""
-    return (
-        f"the group may already exist on {_format_peers(sorted(mesh.incompatible))}, with a release of "
-        "mosaik that does not run beside this one. Upgrade through each release in turn. If those nodes "
-        "are gone and held no data, restart this node"
-    )
 
 
 def format_some(names: list[str]) -> str:

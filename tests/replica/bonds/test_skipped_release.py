@@ -19,7 +19,7 @@ from tests.client.raw_links import HEADER, raw_link
 from tests.replica.bonds.discovering import add_node, count_to_seven, has_log
 from tests.replica.identity.validator import Validator
 from tests.support.fakes import FakeStore, fast
-from tests.support.members import SERVING, AnyGroup, Member, Members
+from tests.support.members import SERVING, STABLE, AnyGroup, Member, Members
 from tests.support.probes import mesh_of, replica_of
 from tests.tickets.steps import requiring
 from tests.waiting import until
@@ -33,6 +33,10 @@ def imitate_0_13(group: AnyGroup) -> None:
 
 async def turned_away(group: AnyGroup) -> None:
     await until(lambda: group.bonds().refused["INCOMPATIBLE_VERSION"] > 1)
+
+
+async def codes_of(group: AnyGroup) -> list[str]:
+    return [problem.code for problem in (await group.inspect()).problems]
 
 
 async def outwait_an_old_member(members: Members) -> tuple[Member, AnyGroup]:
@@ -53,8 +57,8 @@ async def test_node_that_turned_a_member_away_waits_until_that_member_is_upgrade
     old, new = await outwait_an_old_member(members)
     assert not has_log(new)
     assert f"{old.peer.short} {SKIPPED_PEER}" in caplog.text
-    (problem,) = (await new.inspect()).problems
-    assert f"may already exist on {old.peer.short}" in problem.message
+    assert f"may already exist on {old.peer.short}" in caplog.text
+    assert await codes_of(new) == ["incompatible_release", "not_bootstrapped"]
     await old.start()
     await new.when().online()
     assert (await new.execute(Counter.Increment(1))).result == 8
@@ -66,6 +70,20 @@ async def test_planted_node_that_forgets_the_member_bootstraps_a_second_cluster(
     monkeypatch.setattr(mesh, "_MAX_INCOMPATIBLE", 0)
     _, new = await outwait_an_old_member(members)
     assert has_log(new)
+
+
+async def test_group_is_unhealthy_while_only_the_leader_connects_two_releases(
+    members: Members,
+) -> None:
+    leader, old, new = await members.form(3, STABLE)
+    imitate_0_13(old.group)  # Its bond with the leader stays, as with a leader of 0.14.
+    await new.restart()
+    await turned_away(new.group)
+    assert (await codes_of(new.group))[0] == "incompatible_release"
+    assert "member_unhealthy" in await codes_of(leader.group)
+    await old.restart()
+    await until(lambda: len(new.group.bonds()) == 2)
+    assert "incompatible_release" not in await codes_of(new.group)
 
 
 async def test_empty_nodes_bootstrap_once_the_old_one_is_upgraded(members: Members) -> None:

@@ -24,6 +24,12 @@ TEXTS: Final = {
         "Start the other nodes. Check that they have the same key, state machine and settings, and "
         "that the bootstrap addresses are reachable.",
     ),
+    "incompatible_release": (
+        "critical",
+        "This node has turned away {peers}, whose release of mosaik does not run beside its own.",
+        "Do not force a recovery. Give the nodes consecutive releases: from 0.13, upgrade all of them to "
+        "0.14 first. If the nodes that were turned away are gone and held no data, restart this node.",
+    ),
     "no_quorum": (
         "critical",
         "The group has no quorum: {available} of {voters} voters available, {needed} needed.",
@@ -99,6 +105,18 @@ def safety_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield _fenced(index)
     if view.lost:
         yield describe(TEXTS, "cluster_lost")
+
+
+def release_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    """Yield a problem if this node has turned away a member, or any peer while it knows no members.
+
+    A third member may be bonded to both, and the group then looks healthy until that member stops.
+    """
+    members = {member.replica.peer for member in view.configuration.members}
+    if peers := [
+        each.short for each in running.mesh.incompatible if each in members or not members
+    ]:
+        yield describe(TEXTS, "incompatible_release", peers=format_some(sorted(peers)))
 
 
 def _describe_split(running: RunningGroup) -> str:

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 
 from mosaik.consensus import View, last_resort
 from mosaik.replica.apply.task_reports import TaskHealth
-from mosaik.replica.bonds.bootstrap_guard import describe_incompatible
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.backup.problems import backup_problems
 from mosaik.services.status.limits import NODE_LIMITS
@@ -60,6 +59,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         return
     yield from store.write_problems(running)
     yield from cluster.safety_problems(running, view)
+    yield from cluster.release_problems(running, view)
     yield from store.data_problems(running, view)
     yield from access.rotation_problems(running)
     yield from store.snapshot_problems(running)
@@ -91,9 +91,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         return
     if not report.members:
         waiting, progress = view.bootstrap_progress, ""
-        if running.mesh.incompatible:
-            progress = f": {describe_incompatible(running.mesh)}"
-        elif waiting is not None and waiting.candidates < waiting.expected:
+        if waiting is not None and waiting.candidates < waiting.expected:
             progress = f": {waiting.candidates} of the {waiting.expected} expected nodes have met"
         yield problem("not_bootstrapped", progress=progress)
         return
