@@ -7,12 +7,13 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
+from mosaik.replica.bonds.wire import SnapshotChunk
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {SnapshotChunk: [", sent_at=None"]}
 
 
 def begins_with(new: Any, old: Any) -> bool:
