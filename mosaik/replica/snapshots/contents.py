@@ -44,8 +44,10 @@ from mosaik.storage.snapshots.format import BLOCK_SIZE
 
 #: The version of the layout above.
 LAYOUT: Final = 6
-#: The bytes in a chunk of sessions, and those that pass to a restoring thread at once.
+#: The bytes in a chunk of sessions.
 _BATCH_BYTES: Final = 256 * 1024
+#: The bytes that pass to a restoring thread at once. A whole block is decoded anyway.
+_FEED_BYTES: Final = BLOCK_SIZE
 #: The most chunks that pass from the encoding thread to the loop at once.
 _BATCH_CHUNKS: Final = 1024
 #: A snapshot up to this size is read before `restore` is called. A larger one is streamed to it.
@@ -197,7 +199,7 @@ class _Feed:
         """Skip the remaining chunks, and raise ``error``, even if the machine has caught it before."""
         while not self.has_ended:
             self._ready.clear()
-            await self.read(_BATCH_BYTES)
+            await self.read(_FEED_BYTES)
         if self.error is not None:
             raise self.error
 
@@ -206,7 +208,7 @@ class _Feed:
 
     def __next__(self) -> bytes:
         while len(self._ready) <= 1 and not self.has_ended:  # A single chunk may be the last.
-            asyncio.run_coroutine_threadsafe(self.read(_BATCH_BYTES), self._loop).result()
+            asyncio.run_coroutine_threadsafe(self.read(_FEED_BYTES), self._loop).result()
         if self.error is not None:
             raise self.error
         if not self._ready:

@@ -32,7 +32,7 @@ async def test_restore_from_unexpected_file_fails_and_withholds_the_last_chunk(
 ) -> None:
     """All checksums are right, and the machine never asks for the end of the file."""
     monkeypatch.setattr(contents, "_READ_AHEAD", 1)
-    monkeypatch.setattr(contents, "_BATCH_BYTES", 1)
+    monkeypatch.setattr(contents, "_FEED_BYTES", 1)
     seen: list[bytes] = []
 
     class Hasty(Counter):
