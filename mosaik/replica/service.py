@@ -1,7 +1,6 @@
 """`Service`: work that accompanies a replica, and that the replica does not know by name."""
 
 from dataclasses import dataclass
-from math import inf
 
 from mosaik.errors import StorageError
 from mosaik.replica.log.earlier_cluster import Search
@@ -19,8 +18,6 @@ class LogHold:
 
     limit: int
     after: int = 0
-    #: The bytes that the disk can spare for them. It only lowers the limit.
-    room: float = inf
 
 
 class Service:

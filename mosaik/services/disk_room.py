@@ -4,6 +4,7 @@ Theory of operation
 -------------------
 Only a snapshot lets a log be pruned. So a volume on which no snapshot fits stays full. The service acts
 at each snapshot, on a new measurement, because a busy log outruns the periodic one of the status.
+A *hold* keeps entries from being pruned, for the continuous backup or for a member that is catching up.
 
 **All holds together get no more than is spare.** The *spare* bytes are what would still be free once every
 group of the node has written its next snapshot, and the log up to it. Growing holds thus lower their own
@@ -31,7 +32,7 @@ from mosaik._util.loops import run_io
 from mosaik.errors import StorageError
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.log.open import OpenedLog
-from mosaik.replica.service import LogHold, Service
+from mosaik.replica.service import Service
 from mosaik.storage.framework.erase import erase_free_space
 from mosaik.storage.framework.store import EngineStore
 
@@ -58,7 +59,7 @@ class DiskRoom(Service):
 
     async def before_prune(self) -> None:
         opened = self._group.opened
-        if opened is not None and _hold_of(self._group) is not None:
+        if opened is not None:
             self._limit_holds([self._group], await self._spare(opened))
 
     async def after_snapshot(self, *, is_full: bool) -> None:
@@ -85,11 +86,11 @@ class DiskRoom(Service):
 
     def _limit_holds(self, groups: list[RunningGroup], spare: float) -> None:
         """Give each of these groups a part of ``spare`` in proportion to the growth of its log."""
-        total = sum(_log_growth(each) for each in self._groups if _hold_of(each) is not None)
+        total = sum(_log_growth(each) for each in self._groups if _may_hold(each))
         share = max(spare / max(total, 1), _MIN_HOLD_SHARE)
         for each in groups:
-            if (hold := _hold_of(each)) is not None:
-                hold.room = share * max(_log_growth(each), 1)
+            if (inventory := each.snapshots.inventory) is not None:
+                inventory.room = share * max(_log_growth(each), 1)
                 each.port.wake()
 
     async def _spare(self, opened: OpenedLog) -> float:
@@ -134,9 +135,9 @@ def _needed(group: RunningGroup) -> float:
     return (last.size if last is not None else 0) + 2 * _log_growth(group)
 
 
-def _hold_of(group: RunningGroup) -> LogHold | None:
-    inventory = group.snapshots.inventory
-    return inventory.hold if inventory is not None else None
+def _may_hold(group: RunningGroup) -> bool:
+    """Return True if a group's holds would take space on the volume."""
+    return group.opened is not None and not group.opened.volatile
 
 
 def _rewrite(store: EngineStore) -> int:

@@ -12,7 +12,7 @@ from mosaik import GroupKey
 from mosaik._system.disk_space import Volume
 from mosaik.errors import StorageFull
 from mosaik.machines import Map
-from mosaik.replica.service import LogHold
+from mosaik.replica.service import LogHold, Service
 from mosaik.replica.snapshots.inventory import Inventory
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.services import disk_room
@@ -118,7 +118,7 @@ async def test_holds_of_two_groups_last_only_while_snapshots_have_room(
 async def test_holds_fill_the_volume_if_they_ignore_its_room(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    edits(Inventory.prunable, "min(hold.limit, hold.room)", "hold.limit").plant(monkeypatch)
+    edits(Inventory.prunable, "min(hold.limit, self.room)", "hold.limit").plant(monkeypatch)
     with pytest.raises(AssertionError, match="leave no room"):
         await outlast_the_volume(members, monkeypatch)
 
@@ -145,6 +145,21 @@ async def test_pin_of_a_hung_upload_ends_once_nothing_is_spare(
         quota.size = quota.used() + 2 * MIB
         await write(group)
         assert inventory(group).pruned_index
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_log_is_kept_for_a_recovering_member_only_while_the_volume_has_room(
+    members: Members, monkeypatch: pytest.MonkeyPatch, has_room: bool
+) -> None:
+    monkeypatch.setattr(DiskRoom, "log_hold", Service.log_hold)  # There is no backup.
+    monkeypatch.setattr(SnapshotManager, "_retain_index", 1)
+    (member,) = await members.form(1, machine=new_map, snapshots=POLICY)
+    quota = Quota(member, monkeypatch)
+    await write(member.group, 2)
+    if not has_room:
+        quota.size = quota.used() + 2 * MIB
+    await write(member.group)
+    assert (inventory(member.group).pruned_index == 0) == has_room
 
 
 async def fill(member: Member, quota: Quota, left: int) -> None:

@@ -15,6 +15,7 @@ The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept 
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
 A continuous backup holds pruning back in the same way, by a `LogHold` with a limit of its own.
+Every hold ends earlier if the disk has no room for it; see `mosaik.services.disk_room`.
 The manager retains more for a machine whose log has a weight, and whose snapshots are therefore closer.
 """
 
@@ -24,6 +25,7 @@ from bisect import insort
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from math import inf
 from typing import Final
 
 from mosaik.errors import CorruptEntry
@@ -64,6 +66,7 @@ class Inventory:
         pruning_to: The highest index up to which the core was asked to prune.
         valid: The snapshots from which the log continues and that are not known to be corrupt,
             oldest first.
+        room: The bytes of log that the disk can spare for holds. It only lowers their limits.
         has_garbage: True if `delete_unused` may find something to delete.
         log_changed: Set when the log records another snapshot or is pruned. The waiter clears it.
     """
@@ -95,6 +98,7 @@ class Inventory:
         self._pinned: list[SnapshotRef] = []
         self._clusters = clusters if clusters is not None else set[bytes]()
         self.hold: Final = hold
+        self.room = inf
         self._writers = 0
         self._deleting = asyncio.Lock()
         #: The index of each snapshot from the last pruned one on, and the bytes applied up to it.
@@ -257,14 +261,11 @@ class Inventory:
         """
         held = retain_index - 1 if retain_index else target
         interval = max(self._policy.size, self._policy.log_ratio * state_size)
-        limit = pin_limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * interval)
+        limit = min(max(MIN_HELD_BYTES, _HELD_INTERVALS * interval), self.room)
         if (hold := self.hold) is not None:
-            target = self._limited(target, hold.after, applied_bytes - min(hold.limit, hold.room))
-            # A base's upload has a pin too, and may hang.
-            pin_limit = min(limit, hold.room)
+            target = self._limited(target, hold.after, applied_bytes - min(hold.limit, self.room))
         pinned = min(map(index_of, self._pinned), default=target)
-        target = self._limited(target, pinned, applied_bytes - pin_limit)
-        return self._limited(target, held, applied_bytes - limit)
+        return self._limited(target, min(held, pinned), applied_bytes - limit)
 
     def _limited(self, target: int, held: int, oldest_bytes: float) -> int:
         """Lower ``target`` to ``held``, but keep nothing that was applied before ``oldest_bytes``."""
