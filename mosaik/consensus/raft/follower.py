@@ -136,6 +136,7 @@ def _record_contact(core: Core, message: AppendEntries) -> None:
     """Record a message from the current leader, whether or not it passes the consistency check."""
     state = core.follower
     core.clock.follow(message.time_ms, first=state.first_leader_commit is None)
+    state.leader_commit = message.leader_commit
     if state.first_leader_commit is None:
         state.first_leader_commit = message.leader_commit
     if message.round > state.leader_round:

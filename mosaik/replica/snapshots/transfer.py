@@ -13,6 +13,10 @@ A node downloads a snapshot for one of two reasons, and one at a time:
 
 A failed download is not retried here. The leader repeats its offer, and the search repeats its query.
 Both are ignored for a time that doubles with each failure.
+
+A node that is too slow for the group's writes needs snapshot after snapshot, and its status says so. It may
+follow the log for a long time between two of them, while it falls further behind. So the downloads count as
+one *series* until the node has caught up with the leader's commit index.
 """
 
 import asyncio
@@ -50,7 +54,7 @@ log = logging.getLogger("mosaik.groups")
 SEARCH_TIMEOUT: Final = 60.0
 #: The most seconds between a failed download and the next.
 _MAX_BACKOFF: Final = 15.0
-#: A download that begins within this many seconds of the previous one's end belongs to the same series.
+#: A download that begins within this many seconds after the node has caught up continues the series.
 _SERIES_GAP: Final = 2 * _MAX_BACKOFF
 
 
@@ -72,16 +76,20 @@ class SnapshotTransfers:
         self._commit_index = 0
         self._paused_until = -math.inf
         self._backoff = Backoff(port.settings.heartbeat_interval, _MAX_BACKOFF)
-        #: The downloads of the current series that have completed, and when the last download ended.
-        self._completed, self._ended_at = 0, -math.inf
+        #: The downloads of the current series that have completed, and when the node then caught up.
+        self._completed, self._caught_up_at = 0, -math.inf
+        #: True from the start of a download until the node has caught up.
+        self._is_recovering = False
         #: The lost snapshot for which a replacement is being searched.
         self._lost: SnapshotRef | None = None
         manager.restorer.fetch_from_peer = self._replace
 
     @property
     def outdated_downloads(self) -> int:
-        """During a download, how many before it completed only after the leader had pruned past them."""
-        return self._completed if self.download is not None else 0
+        """How many completed downloads in a row were followed by another; 0 once the node has caught up."""
+        if self.download is not None:
+            return self._completed
+        return max(0, self._completed - 1) if self._is_recovering else 0
 
     def on_offer(self, peer: bytes, snapshot: SnapshotRef) -> None:
         """Start to download a peer's snapshot, unless a download is in progress or paused."""
@@ -92,11 +100,12 @@ class SnapshotTransfers:
             return
         if self._is_needed(snapshot, view, view.commit_index):
             self._commit_index = view.commit_index
-            if self._loop.time() > self._ended_at + _SERIES_GAP:
+            if not self._is_recovering and self._loop.time() > self._caught_up_at + _SERIES_GAP:
                 self._completed = 0
             elif self._completed > 1:
                 message = f"{self._completed} snapshots in a row were outdated once downloaded"
                 self._port.activity.record("cannot_catch_up", message, logging.WARNING)
+            self._is_recovering = True
             interval = self._port.settings.heartbeat_interval
             self.download = Download(
                 self._port.name, snapshot, peer, self._port.bonds, self._tokens, interval
@@ -110,6 +119,10 @@ class SnapshotTransfers:
             download.snapshot, view, self._commit_index
         ):
             self._cancel_download()
+        if self._is_recovering and self._task is None:
+            core = self._port.core
+            if core is not None and not core.is_behind_leader:
+                self._is_recovering, self._caught_up_at = False, self._loop.time()
 
     def _is_needed(self, snapshot: SnapshotRef, view: View, commit_index_at_start: int) -> bool:
         if snapshot.metadata.cluster_id != view.cluster_id:
@@ -185,7 +198,6 @@ class SnapshotTransfers:
 
     def _on_done(self, _: asyncio.Task[None]) -> None:
         self._task = self.download = None
-        self._ended_at = self._loop.time()
 
     def _cancel_download(self) -> None:
         download, self.download = self.download, None

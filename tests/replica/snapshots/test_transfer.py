@@ -14,7 +14,7 @@ from mosaik import ConfigError, GroupTerminated
 from mosaik.consensus import Input, Received
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.replica.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
-from mosaik.replica.snapshots import download, inventory
+from mosaik.replica.snapshots import download, inventory, transfer
 from tests.replica.snapshots.sole_voter import ONE, FlakyStore, corrupt, fail, files
 from tests.replica.snapshots.transfers import (
     BALLAST,
@@ -175,6 +175,7 @@ async def test_member_whose_downloads_are_always_outdated_reports_it(
 ) -> None:
     monkeypatch.setattr(inventory, "MIN_HELD_BYTES", 0)
     monkeypatch.setattr(inventory, "_HELD_INTERVALS", 0)
+    monkeypatch.setattr(transfer, "_SERIES_GAP", 0)  # Time alone must not end the series.
     (leader,) = await form_heavy(members, 1, rate=2 * len(BALLAST))
     await count_and_prune(leader)
     new = await add_heavy(members)
@@ -187,7 +188,11 @@ async def test_member_whose_downloads_are_always_outdated_reports_it(
         while "cannot_catch_up" not in (codes := await problems()):
             await leader.group.execute(ONE)
             await leader.group.snapshot()
+        while transfers_of(new).download is not None:
+            await leader.group.execute(ONE)
+            await leader.group.snapshot()
     assert "catching_up" not in codes
+    assert "cannot_catch_up" in await problems(), "the problem lasts between two downloads"
     await value_of(new)
     assert "cannot_catch_up" not in await problems()
 

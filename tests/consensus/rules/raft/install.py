@@ -140,9 +140,7 @@ def snapshot_is_written_with_its_entries() -> None:
     "the leader retains the entries after the first snapshot that it offered, so that catching up ends",
     bug(
         "every offer moves that index",
-        edits(
-            leader._offer_snapshot, "progress.offered_index < core.log.last_pruned.index", "True"
-        ),
+        edits(leader._offer_snapshot, "not progress.offered_index", "True"),
     ),
     bug(
         "they are retained for ever",
@@ -162,6 +160,24 @@ def leader_retains_entries_after_first_offer() -> None:
     assert leader.retain_index(core_of(transcript, 1)) == 0
     do(transcript, "crash 3", "submit 1 f", "run 1")
     assert leader.retain_index(core_of(transcript, 1)) == 0
+
+
+@rule(
+    "once the first offer is outdated, the leader retains the entries after every later one",
+    bug(
+        "it retains only those after the newest",
+        edits(
+            leader._offer_snapshot,
+            "not progress.offered_index",
+            "progress.offered_index < core.log.last_pruned.index",
+        ),
+    ),
+)
+def leader_retains_entries_after_later_offers() -> None:
+    transcript = with_download()
+    do(transcript, "submit 1 d e", "run 1", "snapshot 1 prune=5", "run 1")
+    do(transcript, "submit 1 f g", "run 1", "snapshot 1 prune=7", "run 1")
+    assert leader.retain_index(core_of(transcript, 1)) == 8
 
 
 @rule(
