@@ -33,6 +33,17 @@ def test_chunks_keep_their_boundaries(sizes: list[int]) -> None:
     assert decode(encode(*chunks), step=70_001) == chunks
 
 
+@pytest.mark.parametrize("small_piece", [0, 4096])
+def test_chunks_survive_a_block_boundary_at_any_byte(
+    small_piece: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_format, "_SMALL_PIECE", small_piece)
+    chunks = [b"a", b"", b"", b"a longer chunk", b"bc", b""]
+    for size in range(1, 45):
+        monkeypatch.setattr(snapshot_format, "BLOCK_SIZE", size)
+        assert decode(encode(*chunks), step=size) == chunks
+
+
 def test_decoder_accepts_one_byte_at_a_time() -> None:
     assert decode(FILE, step=1) == [b"one", b"", b"three"]
 
@@ -87,11 +98,27 @@ INVALID = {
 }
 
 
+def check(data: bytes) -> bytes:
+    """Verify a file as a download does, and return the bytes that would be stored."""
+    decoder, checked = Decoder("a.snap", url="", group=GROUP), b""
+    decoder.feed(data)
+    while decoder.has_record():
+        checked += decoder.check()
+    decoder.finish()
+    return checked
+
+
+def test_check_returns_every_byte_of_a_valid_file() -> None:
+    assert check(FILE) == FILE
+
+
 @pytest.mark.parametrize("case", INVALID)
 def test_invalid_file_is_rejected_with_its_reason(case: str) -> None:
     data, reason = INVALID[case]
     with pytest.raises(InvalidSnapshot, match=reason):
         decode(data)
+    with pytest.raises(InvalidSnapshot, match=reason):
+        check(data)
 
 
 def test_encoder_rejects_chunk_that_could_not_be_read_back(monkeypatch: pytest.MonkeyPatch) -> None:
