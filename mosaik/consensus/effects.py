@@ -136,6 +136,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         applicable_index: The highest index that is committed and durable here, and so may be
             applied.
+        held_index: At the leader, a quorum stores the entries up to here. Those above `commit_index` wait
+            for a read lease.
         cluster_id: The cluster that the replica is bound to; empty while it is uninitialized.
         bootstrapped: The cluster's bootstrap is committed, so it may accept commands.
         online: This replica is the leader, or follows a leader whose log matches its own.
@@ -168,6 +170,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     configuration: Configuration
     role: str
     last_term: int = 0
+    held_index: int = 0
     lost: bool = False
     quarantined: bool = False
     catch_up_index: int = 0
@@ -192,7 +195,7 @@ class Effects(msgspec.Struct, kw_only=True):
         reset_machine: The replica has erased its log. The state machine must start again from
             empty.
         is_routine: The step skipped housekeeping. Only the indices of the `View` can have changed:
-            `commit_index`, `applicable_index` and `last_index`.
+            `commit_index`, `applicable_index`, `held_index` and `last_index`.
     """
 
     write: Persist | None = None

@@ -199,6 +199,8 @@ class StatePublisher:
         if view.is_leader:
             self.commit_timer.start(view.last_index)
             self.commit_timer.finish(view.commit_index)
+            if view.held_index > view.commit_index:
+                self.commit_timer.hold(view.held_index)
         # A core that was rebuilt from the store relearns the commit index; do not regress meanwhile.
         if view.commit_index > state.commit_index:
             state.commit_index = view.commit_index

@@ -6,7 +6,8 @@ from typing import Final
 import msgspec
 
 from mosaik.admin import repair
-from mosaik.consensus.parameters import Parameters
+from mosaik.consensus.parameters import CATCH_UP_FACTOR, Parameters
+from mosaik.groups import ConsensusConfig
 from mosaik.machines import Counter
 from mosaik.primitives.encryption import OVERHEAD
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
@@ -41,12 +42,14 @@ def test_contract_shows_the_sizes_of_the_code() -> None:
     section = page.partition("### Sizes")[2].partition("\n#")[0]
     found = re.findall(rf"(\d[\d,]*) ({'|'.join(UNITS)})", section)
     defaults = {each.name: each.default for each in msgspec.structs.fields(Parameters)}
+    window = ConsensusConfig().parameters(b"", volatile=False).window_bytes
     batch = max(defaults["write_bytes"], MAX_TRANSACTION)
     assert [int(number.replace(",", "")) * UNITS[unit] for number, unit in found] == [
         *(MAX_ENTRY_SIZE, OVERHEAD),
         *(USUAL_STATE, MAX_SPEC_BYTES, engine._codec._codec.limit, metadata._HEAD.size),
         *(batch, batch // HEADER_SIZE, 2 * MAX_ENTRY_SIZE),
         engine._MAX_READ,
+        *(CATCH_UP_FACTOR * batch, CATCH_UP_FACTOR * window),
         max(segments._READ_SIZE, repair_fetch._MAX_RESPONSE_BYTES),
         repair._MAX_READ,
     ]

@@ -42,6 +42,9 @@ _MIN_SLOW_WRITE: Final = 0.5
 _SLOW_REPORT: Final = 60.0
 #: The ticks into which `slow_write_timeout` is divided.
 _TICKS: Final = 4
+#: The bytes that the applier reads for each byte that is being written, and their limit.
+_READ_AHEAD_FACTOR: Final = 4
+_MAX_READ_AHEAD: Final = 4 * 1024 * 1024
 
 
 def slow_write_timeout(election_timeout: float) -> float:
@@ -254,7 +257,11 @@ class LogSource:
     def fetch(
         self, first: int, last: int, limit: int, done: Callable[[Sequence[Entry[Any]]], None]
     ) -> None:
-        """Read up to ``limit`` bytes of entries from the store. ``done`` gets none if they are pruned."""
+        """Read entries from the store. ``done`` gets none if they are pruned.
+
+        The read has up to ``limit`` bytes, unless it must wait for a write. It then returns several times
+        as much as is being written, because the applier would otherwise fall further behind with each read.
+        """
 
         def on_entries(entries: Sequence[Entry[Any]]) -> None:
             if entries and entries[0].index == first:
@@ -269,4 +276,5 @@ class LogSource:
         if first <= self._pruning_index:
             done([])
         else:
-            self._log.read(first, last, limit, on_entries)
+            ahead = min(_READ_AHEAD_FACTOR * self._core.unstable_bytes, _MAX_READ_AHEAD)
+            self._log.read(first, last, max(limit, ahead), on_entries)

@@ -161,9 +161,11 @@ class IndexTimer:
     def __init__(self, latencies: Latencies) -> None:
         self._latencies = latencies
         self._started: deque[tuple[int, float]] = deque()
-        self._target = 0
+        self._target = self._held = 0
         #: The seconds that the latest batch took. Infinite until one has finished.
         self.latest = inf
+        #: The same without the time for which that batch was held.
+        self.latest_work = inf
 
     def start(self, index: int) -> None:
         """Start timing the entries up to ``index``, unless they are timed already."""
@@ -171,17 +173,27 @@ class IndexTimer:
             self._target = index
             self._started.append((index, time.monotonic()))
 
+    def hold(self, index: int) -> None:
+        """Note that the work on the batches up to ``index`` is done, although they may not finish yet."""
+        for last, started_at in self._started:
+            if self._held < last <= index:
+                self._held, self.latest_work = last, time.monotonic() - started_at
+
     def finish(self, index: int) -> None:
         """Record the duration of each batch that ends at or before ``index``."""
         started = self._started
         while started and started[0][0] <= index:
-            self.latest = time.monotonic() - started.popleft()[1]
+            last, started_at = started.popleft()
+            self.latest = time.monotonic() - started_at
+            if last > self._held:
+                self.latest_work = self.latest
             self._latencies.observe(self.latest)
 
     def reset(self) -> None:
         """Forget the batches being timed, because their indices may be reused."""
         self._started.clear()
-        self._target, self.latest = 0, inf
+        self._target = self._held = 0
+        self.latest = self.latest_work = inf
 
 
 class CommandCounts:

@@ -1,6 +1,7 @@
 """Rules of `mosaik.consensus.raft`."""
 
 from tests.consensus.rules.raft import (
+    catch_up,
     commit,
     compaction,
     election,
@@ -15,6 +16,7 @@ from tests.consensus.rules.raft import (
 )
 
 __all__ = [
+    "catch_up",
     "commit",
     "compaction",
     "election",
