@@ -89,7 +89,7 @@ def _require_catch_up(commands: list[str], *, tail: int) -> None:
     bug("they write no more than the others", returns(Core._write_limit, _WRITE_BYTES)),
 )
 def followers_catch_up_from_store_under_load() -> None:
-    _require_catch_up(_SMALL, tail=4)
+    _require_catch_up(_SMALL, tail=32)
 
 
 @rule(
