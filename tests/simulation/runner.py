@@ -67,6 +67,8 @@ MIN_COVERAGE: Final = {
     "leased reads: follower": 1.0,
     "witnessed reads": 1.0,
     "fault: deposed leader": 0.1,
+    "recoveries beside clients": 0.1,
+    "recoveries under full load": 0.1,
 }
 #: What a batch must also reach if all its seeds have read leases.
 MIN_LEASE_COVERAGE: Final = {

@@ -179,6 +179,7 @@ class Scenario:
         identities: Restart nodes as new peers with empty disks. See `with_identities`.
         key_limit: Reuse idempotency keys that expire within seconds, with this many at most, and purge
             the group. With 0, keys have their default limits. See `with_keys`.
+        recovers_under_load: Require recovery while the writes go on. See `under_load`.
     """
 
     nodes: int = 3
@@ -212,6 +213,7 @@ class Scenario:
     zones: str = ""
     identities: bool = False
     key_limit: int = 0
+    recovers_under_load: bool = False
 
     @property
     def has_map(self) -> bool:
@@ -312,6 +314,8 @@ def draw_scenario(
     key_rng = random.Random(f"keys {copy.copy(rng).random()}")  # So has this one.
     if key_rng.random() < 1 / 3 and not quorum_loss:
         drawn = with_keys(drawn, key_rng)
+    load_rng = random.Random(f"load {copy.copy(rng).random()}")  # And this one.
+    drawn = replace(drawn, recovers_under_load=load_rng.random() < 1 / 3 and not quorum_loss)
     return with_exceptions(drawn) if has_exceptions else drawn
 
 

@@ -12,7 +12,8 @@ A run has three phases:
 2. Faults. Clients send requests (`workload`) while faults are injected (`faults`). A fault never
    destroys enough data to lose an acknowledged command, unless the scenario asks for quorum loss.
 3. Recovery. All faults stop. The group must serve again within a bounded time, all state machines
-   must be equal, and the client history must be linearizable (`liveness`).
+   must be equal, and the client history must be linearizable (`liveness`). In one run of three, the
+   group must first recover while the writes go on (`under_load`).
 
 With `Scenario.coordination` the clients are processes of their own, which suffer faults too
 (`workload.coordination`). With `Scenario.machine` the group runs a `Machine` (`workload.box_office`).
@@ -37,6 +38,7 @@ from tests.simulation.faults.rollout import Rollout
 from tests.simulation.faults.split_bootstrap import run_split_bootstrap
 from tests.simulation.liveness import check_recovery, require_convergence
 from tests.simulation.scenario import Scenario
+from tests.simulation.under_load import check_recovery_beside_clients, check_recovery_under_full_load
 from tests.simulation.workload.box_office import OfficeWorkload
 from tests.simulation.workload.clients import Clients
 from tests.simulation.workload.companion import Companion
@@ -113,6 +115,9 @@ class Simulation:
         with self.world.activate():
             self._start_nodes()
             self._run_fault_phase()
+            self.faults.stop()
+            if self.scenario.recovers_under_load:
+                check_recovery_beside_clients(self.world)
             if self.scenario.coordination:
                 self._finish_coordination()
             elif self.scenario.machine:
@@ -186,13 +191,11 @@ class Simulation:
         )
 
     def _finish_coordination(self) -> None:
-        self.faults.stop()
         self._coordination.active = False
         require_convergence(self.world)
         self._coordination.finish()
 
     def _finish_machine(self) -> None:
-        self.faults.stop()
         self._office.active = False
         self._rollout.finish()
         require_convergence(self.world)
@@ -201,7 +204,6 @@ class Simulation:
         self._keys.check()
 
     def _run_recovery_phase(self) -> None:
-        self.faults.stop()
         quorum_lost = self.scenario.quorum_loss
         failed = 0
         if quorum_lost:
@@ -214,6 +216,8 @@ class Simulation:
             if self.scenario.upgrades:
                 versions.check_commands(self.ledger)
                 self._rollout.finish()
+            if self.scenario.recovers_under_load:
+                check_recovery_under_full_load(self.world)
             failed = check_recovery(self.world, self.clients)
         unanswered = self.clients.drain()
         if not quorum_lost:

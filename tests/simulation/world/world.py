@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -73,6 +73,10 @@ class World(RunContext):
         self.allows_solo_bootstrap = self.scenario.split_bootstrap
         self._listener: Final = listener
         self._directory: Path | None = None
+        self._limits: Final = {
+            "tail_entries": self.scenario.tail_entries,
+            **(_SMALL_BATCHES if self.scenario.small_batches else {}),
+        }
 
     @contextmanager
     def activate(self) -> Generator[None]:
@@ -148,12 +152,14 @@ class World(RunContext):
             expect = _NEVER_BOOTSTRAP
         else:
             expect = self.scenario.initial_voters
-        return msgspec.structs.replace(
-            parameters,
-            tail_entries=self.scenario.tail_entries,
-            bootstrap_expect=expect,
-            **(_SMALL_BATCHES if self.scenario.small_batches else {}),
-        )
+        return msgspec.structs.replace(parameters, bootstrap_expect=expect, **self._limits)
+
+    def set_limits(self, limits: Mapping[str, int]) -> None:
+        """Change these fields of `Parameters` in all running cores, and in all later ones."""
+        self._limits.update(limits)
+        for node in self.nodes:
+            if isinstance(node.core, _MonitoredCore):
+                node.core.set_limits(limits)
 
     def after_step(self, node: SimNode, effects: Effects, before: View) -> View:
         """Check and trace one step of a core. Return the core's view after the step."""
@@ -196,6 +202,13 @@ class _MonitoredCore(Consensus):
         node.generation += 1
         node.cluster_id, node.commit = node.store.hard_state.cluster_id, 0
         self._previous_view = self.view
+
+    def set_limits(self, limits: Mapping[str, int]) -> None:
+        """Change limits that the library fixes when a core starts."""
+        core: Any = self._core
+        core._declared = msgspec.structs.replace(core._declared, **limits)
+        core.set_timeouts(core.timeouts)
+        core.log._tail._keep_entries = core.parameters.tail_entries
 
     def witnessed_index(self, testimony: Testimony) -> int:
         index, counts = super().witnessed_index(testimony), self._world.ledger.counts

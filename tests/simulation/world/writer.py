@@ -6,6 +6,7 @@ from functools import partial
 from queue import Empty
 from typing import Final
 
+from mosaik.primitives.run import runs_of
 from mosaik.storage.writer import IDLE_DELAY, Job, Stop, Worker, WriteRequest
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.store import SimStore
@@ -61,7 +62,9 @@ class SimWorker(Worker):
             self._scheduler.after(_JOB_SECONDS, partial(self._finish_job, item))
         else:
             self.in_flight = self.gather(item)
-            seconds = self._context.rng.uniform(*self.sim_store.disk.commit_seconds)
+            disk = self.sim_store.disk
+            size = sum(run.size for each in self.in_flight for run in runs_of(each.batch.entries))
+            seconds = self._context.rng.uniform(*disk.commit_seconds) + size * disk.seconds_per_byte
             self._scheduler.after(seconds, self._finish_commit)
 
     def _fail(self, error: Exception) -> None:
