@@ -133,6 +133,22 @@ tests:
               summary: "A member is falling behind, as seen by a"
               description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
+  - name: MosaikStateBehind
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="state_behind",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="state_behind",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikStateBehind
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: state_behind, severity: warning}
+            exp_annotations:
+              summary: "A member applies its log too slowly, as seen by a"
+              description: "mosaik_group_apply_lag_seconds shows which member and how far. Check its CPU and whatever `apply` waits for."
+
   - name: MosaikMemberUnavailable
     interval: 15s
     input_series:

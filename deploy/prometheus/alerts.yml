@@ -74,6 +74,15 @@ groups:
           summary: "A member is falling behind, as seen by {{ $labels.instance }}"
           description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
+      - alert: MosaikStateBehind
+        expr: mosaik_problems{code=~"state_behind|member_state_behind"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member applies its log too slowly, as seen by {{ $labels.instance }}"
+          description: "mosaik_group_apply_lag_seconds shows which member and how far. Check its CPU and whatever `apply` waits for."
+
       - alert: MosaikMemberUnavailable
         expr: mosaik_problems{code=~"member_unreachable|member_unhealthy|member_ticket_expired|incompatible_release"} > 0
         for: 10m

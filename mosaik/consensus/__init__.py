@@ -33,6 +33,7 @@ from mosaik.consensus.inputs import Fetched as Fetched
 from mosaik.consensus.inputs import Input as Input
 from mosaik.consensus.inputs import InTransit as InTransit
 from mosaik.consensus.inputs import Leave as Leave
+from mosaik.consensus.inputs import PeerLag as PeerLag
 from mosaik.consensus.inputs import Persisted as Persisted
 from mosaik.consensus.inputs import Position as Position
 from mosaik.consensus.inputs import ReadRequest as ReadRequest

@@ -64,6 +64,10 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "last_index": ("The index of the last entry in the log.", lambda group: group.last_index),
     "commit_index": ("The highest index known to be committed.", lambda group: group.commit_index),
     "applied_index": ("The index of the last applied entry.", lambda group: group.applied),
+    "apply_lag_seconds": (
+        "For how long the oldest unapplied entry has been committed and stored on this node.",
+        lambda group: group.apply_lag_seconds,
+    ),
     "machine_version": ("The machine version in force.", lambda group: group.machine_version),
     "log_entries": (
         "Entries in the log that are not pruned.",

@@ -65,7 +65,7 @@ class CorePort:
         borrow_handle: Returns a `Group` for a task.
         services: What accompanies the replica. It is complete before the store is opened.
         on_fatal: Ends the group.
-        on_outranked: Called now and then while this node leads, and another voter's code fits better.
+        on_outranked: Called now and then while this node leads, and another voter may be better placed.
         isolation: The context for every call of the machine, fixed at the join.
         has_requests: False only if no command or query is queued or in flight.
         requests_due: The loop time from which a turn must look at them. It is ahead only while all are

@@ -26,7 +26,7 @@ from mosaik.replica.telemetry.expiries import Expiries
 from mosaik.replica.telemetry.limits import NodeLimits
 from mosaik.replica.telemetry.resource_reports import ResourceReport
 
-#: A member is lagging if it lacks an entry that was committed this many seconds ago.
+#: A member is lagging if its log or its state lacks an entry that was committed this many seconds ago.
 LAG_SECONDS: Final = 5
 #: Why a fenced member refuses a request; see `mosaik.replica.fence`.
 FENCED: Final = (

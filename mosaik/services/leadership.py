@@ -19,13 +19,20 @@ wait before the next one doubles. So a node that keeps crashing, or losing its l
 code. Calls may be waiting, so it hands over at once, to a ready voter with a better `Fit`, and does not wait
 for its tasks. Otherwise a new release may lead, so that it can be tried while a rollback is still possible.
 
+**A leader hands over because of its state** if that is being restored or is far behind its log; see
+`mosaik.replica.apply.lag`. It does so in the same way, but only to a voter that is no more reluctant, and
+would not hand the leadership back because of its code or a slow disk. A move because of the code goes first.
+The target has applied what was committed a moment ago, so members that lag alike do not pass the leadership
+around.
+
 **The rest** only spreads the load: the node that starts first, or survives longest, would lead nearly all
 groups. A node with many groups regularly looks at those that it leads, and transfers a few at a time. The
 target must have been preferred for a while, over the same bond, and have no problem that affects a leader.
 Such a move can wait, so it is left out while a task runs in the group.
 
 A leader that an application or operator has chosen is *pinned* (`mosaik.consensus.raft.transfer`). It stays,
-unless it must hand over because of its code. Its successor is pinned too, or spreading would undo that move.
+unless it must hand over because of its code or its state. Its successor is pinned too, and so is any that
+was chosen for its code, or spreading would undo that move.
 """
 
 import asyncio
@@ -63,7 +70,7 @@ _MIN_DELAY: Final = 3.0
 _MAX_DELAY: Final = 300.0
 #: Seconds without a move after which the delay starts again at its minimum.
 _DELAY_RESET_AFTER: Final = 2 * _MAX_DELAY
-#: The most election timeouts between two moves to a better fit.
+#: The most election timeouts between two moves to a better fit or a newer state.
 _MAX_FIT_TIMEOUTS: Final = 30
 #: A member with one of these problems would hand the leadership on.
 _UNABLE: Final = DISABLING | {"diverged", "cluster_lost"}
@@ -104,7 +111,7 @@ class LeaderMover:
         self._groups = groups
         self._plans = WeakKeyDictionary[RunningGroup, _Plan]()
         self._task: asyncio.Task[None] | None = None
-        #: The running moves to a better fit.
+        #: The running moves to a better fit or a newer state.
         self._hand_overs: dict[RunningGroup, asyncio.Task[None]] = {}
 
     def on_joined(self, running: RunningGroup) -> None:
@@ -180,7 +187,7 @@ async def _request_transfer(running: RunningGroup, peer: bytes, *, pin: bool = F
 
 
 async def _hand_over(running: RunningGroup) -> None:
-    """Move the leadership to better code. Outlast the pause after a move, in case the leadership returns."""
+    """Move the leadership to a successor. Outlast the pause after a move, in case the leadership returns."""
     statuses, timeout = running.mesh.statuses, running.settings.election_timeout
     pauses = Backoff(timeout, _MAX_FIT_TIMEOUTS * timeout)
     attempts = Counter[bytes]()
@@ -200,12 +207,21 @@ async def _hand_over(running: RunningGroup) -> None:
             untried = {peer: rank for peer, rank in ready.items() if attempts[peer] == fewest}
             target = preferred_leader(running.config.group_id, untried)
             attempts[target] += 1
-            message = f"handing over to {short(target)}, whose code fits the data or a call better"
-            running.activity.record("handing_over", message)
-            await _request_transfer(running, target, pin=True)
+            await _hand_over_to(running, target)
             pause = pauses.next()
         with suppress(TimeoutError):
             await asyncio.wait_for(running.stopping.wait(), pause)
+
+
+async def _hand_over_to(running: RunningGroup, target: bytes) -> None:
+    core = running.port.core
+    if _needed_for_code(running):
+        reason, pin = "whose code fits the data or a call better", True
+    else:
+        reason = "because this node's state is behind its log"
+        pin = core is not None and core.is_pinned
+    running.activity.record("handing_over", f"handing over to {short(target)}, {reason}")
+    await _request_transfer(running, target, pin=pin)
 
 
 def _ranks(running: RunningGroup) -> dict[bytes, Rank]:
@@ -221,15 +237,39 @@ def _ranks(running: RunningGroup) -> dict[bytes, Rank]:
 
 
 def _successors(running: RunningGroup) -> dict[bytes, Rank]:
-    """Return the voters with better code, if this node leads the group and should hand over to one."""
-    core, host = running.port.core, running.host
+    """Return the better placed voters, if this node leads the group and should hand over to one."""
+    core = running.port.core
     if core is None or running.closing or running.has_ended or not core.view.is_leader:
         return {}
-    is_due = host.fitness.own is Fit.UNREADABLE or host.deferrals.needs_other_code
-    if core.is_transferring or not is_due:
+    if core.is_transferring:
         return {}
-    better = host.fitness.better_voters()
+    better = _needed_for_code(running) or _needed_for_state(running, core.reluctances())
     return {peer: rank for peer, rank in _ranks(running).items() if peer in better}
+
+
+def _needed_for_code(running: RunningGroup) -> list[bytes]:
+    """Return the voters with better code, if the data or a call needs that."""
+    host = running.host
+    is_due = host.fitness.own is Fit.UNREADABLE or host.deferrals.needs_other_code
+    return host.fitness.better_voters() if is_due else []
+
+
+def _needed_for_state(running: RunningGroup, reluctances: Mapping[bytes, int]) -> list[bytes]:
+    """Return the voters that may relieve a leader whose state is behind, if their status shows them ready."""
+    if not running.host.lag.should_hand_over():
+        return []
+    own = reluctances[running.node.peer]
+    return [
+        bond.remote
+        for bond in running.host.fitness.replacements()
+        if not bond.peer_behind
+        and reluctances.get(bond.remote, inf) <= own
+        and not _has_slow_store(running.mesh.statuses.recent(bond.remote))
+    ]
+
+
+def _has_slow_store(status: StatusReply | None) -> bool:
+    return status is not None and "store_slow" in status.problems
 
 
 def _target(running: RunningGroup) -> Bond | None:

@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from mosaik.consensus.effects import Done, Refused
-from mosaik.consensus.inputs import TransferLeadership
+from mosaik.consensus.inputs import PeerLag, TransferLeadership
 from mosaik.consensus.messages import TimeoutNow
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
@@ -42,9 +42,10 @@ def choose_target(
 ) -> Replica | None:
     """Return the voter of ``peer``, or else the best target. Return None if no target is reachable.
 
-    Voters are ranked by how long ago a transfer to them failed, then by handicap, reluctance and match index.
+    Voters are ranked by how long ago a transfer to them failed, then by handicap, reluctance, lag and match
+    index. Lag excludes no voter, because a leader that must go needs a successor in any case.
     """
-    best: tuple[float, int, bool, int] | None = None
+    best: tuple[float, int, bool, int, int] | None = None
     target: Replica | None = None
     since = core.now - core.parameters.election_timeout
     for member in core.configuration.members:
@@ -63,11 +64,29 @@ def choose_target(
             -_last_failure(core, replica),
             -handicap,
             member.reluctance <= 1,
+            -_lag(core, replica),
             progress.match_index,
         )
         if best is None or rank > best:
             best, target = rank, replica
     return target
+
+
+def _lag(core: Core, voter: Replica) -> int:
+    """Return 0 for a voter that could serve at once, 2 for one that is behind, and 1 if that is unknown.
+
+    A state that keeps up with its log is worth nothing if that log is behind, and the transfer could time
+    out. Entries that are in flight do not count, because a healthy voter under load always has some.
+    """
+    is_behind = core.transfer.is_behind.get(voter.peer)
+    if is_behind or core.leader.progress[voter].next_index <= core.commit_index:
+        return 2
+    return 1 if is_behind is None else 0
+
+
+def on_peer_lag(core: Core, item: PeerLag) -> None:
+    """Record what a peer has said about its state."""
+    core.transfer.is_behind[item.peer] = item.is_behind
 
 
 def _is_leaving(core: Core, replica: Replica) -> bool:
@@ -112,7 +131,8 @@ def is_pinned(core: Core) -> bool:
 
 
 def on_bond_changed(core: Core, peer: bytes) -> None:
-    """Drop the pin if a bond with a voter has formed or ended."""
+    """Forget the lag of a peer whose bond has formed or ended, and drop the pin if it is a voter."""
+    core.transfer.is_behind.pop(peer, None)
     if any(voter.peer == peer for voter in core.configuration.voters):
         core.transfer.pinned = None
 

@@ -114,7 +114,12 @@ function stateOf(member, group) {
   if (!member.bonded) return ["Unreachable", "critical"];
   const problem = group.problems.find((each) => each.peer === member.peer);
   if (!problem) return ["Connected", "ok"];
-  const names = { member_lagging: "Lagging", member_unreachable: "Unreachable", diverged: "Diverged" };
+  const names = {
+    member_lagging: "Lagging",
+    member_state_behind: "Lagging",
+    member_unreachable: "Unreachable",
+    diverged: "Diverged",
+  };
   return [names[problem.code] ?? "Unhealthy", problem.severity];
 }
 

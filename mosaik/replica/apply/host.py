@@ -10,6 +10,7 @@ from mosaik.replica.apply.applier import AnyMachine, Applier
 from mosaik.replica.apply.idle_keys import IdleExpiry
 from mosaik.replica.apply.kind import Hindrance
 from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.replica.apply.lag import ApplyLag
 from mosaik.replica.apply.versions.activation import Activation, VersionGate
 from mosaik.replica.apply.versions.defaults import DefaultsGate
 from mosaik.replica.apply.versions.deferral import Deferrals
@@ -79,7 +80,8 @@ class MachineHost:
         )
         self.activation: Final = Activation(port, self.applier, self.gate, self.leader)
         self.defaults: Final = DefaultsGate(port, self.applier)
-        self.fitness: Final = Fitness(port, self.applier)
+        self.lag: Final = ApplyLag(port, self.applier)
+        self.fitness: Final = Fitness(port, self.applier, self.lag)
         self.deferrals: Final = Deferrals(
             port, self.applier, self.leader, self.activation, self.fitness
         )
@@ -146,6 +148,7 @@ class MachineHost:
             self.applier.rewind()  # A thread may be using the machine. The next restore resets it.
         else:
             self.applier.restart()
+        self.lag.reset()
         self._publisher.on_machine_reset()
         self._on_state_replaced()
 
@@ -178,6 +181,7 @@ class MachineHost:
     def detach(self) -> None:
         """Stop applying and proposing, because the core is gone. The applied state is kept."""
         self.applier.detach()
+        self.lag.reset()
         self.leader.follow_leadership()
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:

@@ -76,14 +76,19 @@ class _Batch:
 
 
 class ReadQueue:
-    """The strong queries of this node that have no result yet. Each may take ``timeout`` seconds."""
+    """The strong queries of this node that have no result yet. Each may take ``timeout`` seconds.
+
+    ``explain_lag`` is `ApplyLag.explain`.
+    """
 
     def __init__(
         self,
         evaluate: _Evaluate,
         timeout: float,
         call_soon: Callable[[Callable[[], None]], object],
+        explain_lag: Callable[[float], str] = lambda timeout: "",
     ) -> None:
+        self._explain_lag = explain_lag
         self._evaluate = evaluate
         self.timeout = timeout
         self._queued: list[_Query] = []
@@ -356,6 +361,7 @@ class ReadQueue:
 
     def _time_out(self, batch: _Batch) -> None:
         reason = "a snapshot is being restored or migrated" if self.is_suspended else batch.refusal
+        reason = reason or self._explain_lag(self.timeout)
         cause = f" ({reason})" if reason else ""
         self._fail(batch, f"timed out after {self.timeout:g} s{cause}")
 

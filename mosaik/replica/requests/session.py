@@ -76,7 +76,8 @@ class OwnSession:
     """The unfinished executions of this node, in order.
 
     ``enqueue`` puts an attempt into the queue, and ``wake`` schedules a turn that calls `advance`.
-    The commands are those of ``caller``, or with the empty name, of this node.
+    The commands are those of ``caller``, or with the empty name, of this node. ``explain_lag`` is
+    `ApplyLag.explain`.
     """
 
     def __init__(
@@ -85,6 +86,7 @@ class OwnSession:
         enqueue: Callable[[Request], None],
         wake: Callable[[], None],
         traces: TraceTable,
+        explain_lag: Callable[[float], str],
         caller: str = "",
     ) -> None:
         self._caller, self._stamp = caller, stamp(caller)
@@ -92,6 +94,7 @@ class OwnSession:
         self._enqueue = enqueue
         self._wake = wake
         self._traces = traces
+        self._explain_lag = explain_lag
         self._clock = asyncio.get_running_loop().time
         self._id: SessionId | None = None
         self._next_sequence = 1
@@ -140,12 +143,13 @@ class OwnSession:
             last.attempt.is_open = False  # A command that joins shares the deadline.
         if now < self.due:
             return
-        reason = hold_reason or self._reason or "no leader has confirmed it"
         for execution in [each for each in self.executions if now >= each.deadline]:
             was_stalled = now > execution.deadline + _STALL
             if was_stalled and execution.sequence and not execution.has_had_grace:
                 execution.deadline, execution.has_had_grace = now + _GRACE, True
                 continue
+            causes = hold_reason or self._reason, self._explain_lag(execution.timeout)
+            reason = "; ".join(filter(None, causes)) or "no leader has confirmed it"
             self._give_up(execution, f"timed out after {execution.timeout:g} s ({reason})")
         deadlines = (each.deadline for each in self.executions)
         self.due = max(min(deadlines, default=inf), now + _TICK)

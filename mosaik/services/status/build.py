@@ -100,6 +100,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         term=view.term,
         commit_index=running.state.commit_index,
         applied=applier.applied,
+        apply_lag_seconds=running.host.lag.seconds(),
         last_index=view.last_index,
         machine_version=applier.version,
         pending_changes=pending_changes,

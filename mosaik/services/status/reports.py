@@ -190,6 +190,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         term: The current term.
         commit_index: The highest index known to be committed.
         applied: The index of the last applied entry.
+        apply_lag_seconds: For how long the oldest unapplied entry has been committed and stored on this
+            node. It is sampled about once per heartbeat, so a shorter lag may show as 0.
         last_index: The index of the last entry in the log, committed or not.
         machine_version: The machine version in force after the last applied entry.
         pending_changes: Up to 100 changes of this node's `Machine` that are not in force, in the words
@@ -301,3 +303,4 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     idempotency_result_budget_bytes: int = 0
     idempotency_results_dropped: bool = False
     limits: tuple[LimitReport, ...] = ()
+    apply_lag_seconds: float = 0.0

@@ -7,13 +7,18 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from mosaik.replica.bonds.wire import SnapshotChunk
+from mosaik.replica.bonds.wire import CodeFit, SnapshotChunk
+from mosaik.services.status import GroupReport
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {SnapshotChunk: [", sent_at=None"]}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {
+    CodeFit: [", is_behind=None"],
+    GroupReport: [", apply_lag_seconds=0.0"],
+    SnapshotChunk: [", sent_at=None"],
+}
 
 
 def begins_with(new: Any, old: Any) -> bool:

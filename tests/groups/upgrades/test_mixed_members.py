@@ -26,10 +26,11 @@ from mosaik.services import leadership
 from mosaik.services.operations.recorded_schema import find_misfit
 from mosaik.services.purge.member import purger_of
 from mosaik.testing import MachineHarness
+from tests.groups.lagging import hold_applying
 from tests.groups.upgrades.member_calls import lead, problems, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, migration, release, version
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, edits, replaces, returns, skips
 from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, mesh_of, replica_of, view_of
 from tests.waiting import until
@@ -190,6 +191,18 @@ async def test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_i
     await new.group.execute(NEW.add())
     assert old.group.is_leader
     assert not fitness.is_replaceable()
+
+
+async def test_lagging_leader_whose_code_a_call_has_needed_keeps_the_lead(members: Members) -> None:
+    old, new = await only_the_leader_has_old_code(members)
+    await elect(new, members)
+    await new.group.execute(NEW.add())
+    before = term(old)
+    with hold_applying(old):
+        await new.group.execute(NEW.add())
+        await asyncio.sleep(8)
+        assert machine_host_of(old.group).lag.should_hand_over()
+        assert (old.group.is_leader, term(old)) == (True, before)
 
 
 async def test_feed_that_needs_the_old_code_is_applied(members: Members) -> None:
@@ -489,19 +502,22 @@ BUGS: dict[str, tuple[Callable[[Members], Any], Change]] = {
         returns(Deferrals.have_failed, False),
     ),
     "no hand-over": (HANDS_OVER, returns(leadership._successors, {})),
-    "hand-over without need": (HANDS_OVER, edits(leadership._successors, " or not is_due", "")),
+    "hand-over without need": (
+        HANDS_OVER,
+        edits(leadership._needed_for_code, " if is_due else []", ""),
+    ),
     "spreading prefers the schema": (
         HANDS_OVER,
         edits(leadership._ranks, " is Fit.UNREADABLE", ""),
     ),
-    "spreading undoes a hand-over": (HANDS_OVER, edits(leadership._hand_over, ", pin=True", "")),
+    "spreading undoes a hand-over": (HANDS_OVER, edits(leadership._hand_over_to, ", pin=pin", "")),
     "slow leader prefers the schema": (
         SLOW_LEADER,
-        edits(Fitness.is_replaceable, "if is_pinned", "if True"),
+        edits(Fitness.replacements, "if is_pinned", "if True"),
     ),
     "slow leader ignores the need": (
         SLOW_LEADER,
-        edits(Fitness.is_replaceable, "if is_pinned", "if False"),
+        edits(Fitness.replacements, "if is_pinned", "if False"),
     ),
     "feed is not repeated": (
         test_feed_that_needs_the_old_code_is_applied,
@@ -523,13 +539,17 @@ BUGS: dict[str, tuple[Callable[[Members], Any], Change]] = {
         test_leader_that_stops_avoids_code_that_cannot_read,
         edits(CorePort.transfer_to_best, "it.peer_fit is Fit.UNREADABLE", "0"),
     ),
+    "lag undoes a hand-over": (
+        test_lagging_leader_whose_code_a_call_has_needed_keeps_the_lead,
+        replaces(Fitness.replacements, Fitness._voters),
+    ),
     "one search": (
         UNREADABLE,
         edits(Fitness._follow_state, "self._searched != applier.applied", "self._searched is None"),
     ),
     "leader need not read the data": (
         UNREADABLE,
-        edits(leadership._successors, "host.fitness.own is Fit.UNREADABLE or ", ""),
+        edits(leadership._needed_for_code, "host.fitness.own is Fit.UNREADABLE or ", ""),
     ),
 }
 

@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 Only the leader runs a `Machine`'s commands, so its code decides which of them work. Each member judges its
 own code, and announces the `Fit` to its peers whenever that changes. `mosaik.services.leadership` moves the
-leadership to a better one if the leader cannot read the data, or if a call needs that.
+leadership to a better one if the leader cannot read the data, or if a call needs that. The same message
+says whether the member's state is behind its log; see `mosaik.replica.apply.lag`.
 
 Code that differs from the schema may be unable to read some rows, and another leader may store such a row at
 any time. So that member keeps searching its rows, in slices. It reads all of them once, and then those that
@@ -20,6 +21,7 @@ from typing import Final
 
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.replica.apply.applier import Applier
+from mosaik.replica.apply.lag import ApplyLag
 from mosaik.replica.apply.versions.code import RowSearch
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import CodeFit, Fit
@@ -40,9 +42,10 @@ class Fitness:
         misfit: What the code cannot read, such as "Shop.orders holds Status.REFUNDED", or "".
     """
 
-    def __init__(self, port: CorePort, applier: Applier) -> None:
+    def __init__(self, port: CorePort, applier: Applier, lag: ApplyLag) -> None:
         self._port = port
         self._applier = applier
+        self._lag = lag
         self._loop = asyncio.get_running_loop()
         #: The spec under which the code was judged, and the result without regard to the rows.
         self._spec: MachineSpec | None = None
@@ -66,13 +69,17 @@ class Fitness:
         return [bond.remote for bond in self._voters() if bond.peer_fit < own]
 
     def is_replaceable(self) -> bool:
-        """Return True if some bonded voter could lead, and would not hand the leadership back.
+        """Return True if some bonded voter could lead, and would not hand the leadership back."""
+        return bool(self.replacements())
+
+    def replacements(self) -> list[Bond]:
+        """Return the bonds with the voters whose code could lead in the place of this node's.
 
         A pinned leader may have been chosen because a call needs its code.
         """
         is_pinned = self._port.core is not None and self._port.core.is_pinned
         worst = self.own if is_pinned else max(self.own, Fit.NEEDS_ADDITION)
-        return any(bond.peer_fit <= worst for bond in self._voters())
+        return [bond for bond in self._voters() if bond.peer_fit <= worst]
 
     def is_mixed(self) -> bool:
         """Return True if the code of some bonded peer fits better or worse."""
@@ -85,10 +92,14 @@ class Fitness:
         return [bond for voter in voters if (bond := self._port.bonds.get(voter.peer)) is not None]
 
     def poll(self) -> None:
-        """Do `announce`, and let a leader consider handing over to better code."""
+        """Do `announce`, and let a leader consider handing over to better code or a newer state."""
         self.announce()
         view = self._port.view
-        if view is not None and view.is_leader and self.better_voters():
+        if (
+            view is not None
+            and view.is_leader
+            and (self.better_voters() or self._lag.should_hand_over())
+        ):
             self._port.on_outranked()
 
     def announce(self) -> None:
@@ -96,10 +107,11 @@ class Fitness:
         self._follow_state()
         is_unchecked = self._search is not None and self._searched is None
         announced = Fit.UNREADABLE if is_unchecked else self.own
+        is_behind = self._lag.is_behind()
         for bond in self._port.bonds:
-            if bond.announced_fit is not announced:
-                bond.announced_fit = announced
-                bond.send(CodeFit(announced))
+            if bond.announced_fit is not announced or bond.announced_behind is not is_behind:
+                bond.announced_fit, bond.announced_behind = announced, is_behind
+                bond.send(CodeFit(announced, is_behind))
 
     def on_read_failed(self, misfit: str) -> None:
         """Note a value that a command has met before the search did."""

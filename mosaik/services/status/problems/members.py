@@ -40,6 +40,11 @@ TEXTS: Final = {
         "That is normal shortly after it has joined or restarted. Otherwise check its disk, its "
         "CPU and the network.",
     ),
+    "member_state_behind": (
+        "warning",
+        "The state of the {role} {member} is more than {seconds:g} s behind its log.",
+        "See that member's own status, and send calls to another member meanwhile.",
+    ),
     "lease_withheld": (
         "warning",
         "The {role} {member} kept delaying commits, so it gets no read lease and its strong queries ask "
@@ -94,6 +99,10 @@ def member_problems(
         yield describe(
             BACKUP_PROBLEMS, "member_backup_problem", peer, member=name, problems=problems
         )
+    if member.bonded and "state_behind" in reported:
+        yield describe(
+            TEXTS, "member_state_behind", peer, role=member.role, member=name, seconds=LAG_SECONDS
+        )
     if member.bonded and member.read_lease == "withheld":
         yield describe(TEXTS, "lease_withheld", peer, role=member.role, member=name)
     if not member.bonded:
@@ -105,7 +114,7 @@ def member_problems(
     elif codes := [
         code
         for code in reported
-        if code not in (*_CURED_BY_DEPLOY, *access.RENEWALS, *of_backup, *low)
+        if code not in (*_CURED_BY_DEPLOY, *access.RENEWALS, *of_backup, *low, "state_behind")
     ]:
         problems = ", ".join(codes).replace("_", " ")
         yield describe(

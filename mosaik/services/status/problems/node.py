@@ -1,9 +1,10 @@
-"""The problems of a node as a whole: its end, and delays of its event loop."""
+"""The problems of a node as a whole: its end, and delays of its event loop or its state machine."""
 
 from collections.abc import Iterator
 from typing import Final
 
 from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.state import LAG_SECONDS
 from mosaik.services.status.problems.texts import describe
 from mosaik.services.status.reports import Problem
 
@@ -32,11 +33,21 @@ TEXTS: Final = {
         "The node's event loop has not answered for {seconds:.1f} s, so this status is out of date.",
         "Look for blocking code in the application, such as a slow `apply`, and for a lack of CPU.",
     ),
+    "state_behind": (
+        "warning",
+        "This node's state is {seconds:.0f} s behind its log. Its weak queries return old data, and its "
+        "commands and strong queries may time out.",
+        "That is normal shortly after it has joined or restarted. Otherwise check its CPU and whatever "
+        "`apply` waits for, and use another member meanwhile. If all members report this, write less.",
+    ),
 }
 
 
 def delay_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield a problem if the application delays this node's event loop."""
+    """Yield a problem if the application delays this node's event loop, or applies too slowly."""
+    seconds = running.host.lag.seconds()
+    if seconds > LAG_SECONDS and not running.host.applier.is_suspended:
+        yield describe(TEXTS, "state_behind", seconds=seconds)
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
         yield describe(TEXTS, code, ms=delay.seconds * 1000)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import step
+from mosaik.consensus import PeerLag, step
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import election, transfer
-from tests.consensus.rules.helpers import core_of, do, group, matching
+from tests.consensus.rules.helpers import core_of, do, feed, group, matching, voters
+from tests.consensus.rules.membership.zones import zoned
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, replaces, returns, skips, wraps
@@ -169,3 +170,89 @@ def removal_starts_as_soon_as_barrier_is_stored() -> None:
     assert leader.commit_index == leader.log.last_index
     do(transcript, "deliver 1>2 persist=2 2>1")
     assert len(leader.configuration.voters) == 2
+
+
+def tell_lag(transcript: Transcript, lags: dict[int, bool | None]) -> None:
+    """Tell n1 whether the state of each of these nodes is behind."""
+    for number, is_behind in lags.items():
+        feed(transcript, 1, PeerLag(core_of(transcript, number).me.peer, is_behind))
+
+
+def is_chosen(transcript: Transcript, number: int) -> bool:
+    return transfer.choose_target(core_of(transcript, 1)) == core_of(transcript, number).me
+
+
+@rule(
+    "a voter that can serve is preferred to one of unknown progress, and that to one that is behind",
+    bug("lag is ignored", skips(transfer.on_peer_lag)),
+    bug("unknown counts as ready", edits(transfer._lag, "return 1 if", "return 0 if")),
+    bug("unknown counts as behind", edits(transfer._lag, "return 1 if", "return 2 if")),
+)
+def leaving_leader_prefers_the_voter_with_less_lag() -> None:
+    for worse, better in ((True, False), (None, False), (True, None)):
+        transcript = group(1, 2, 3)
+        tell_lag(transcript, {2: worse, 3: better})
+        do(transcript, "leave 1", "run 0.5")
+        assert core_of(transcript, 3).is_leader
+
+
+@rule(
+    "if all voters are behind, one of them takes over, and not a learner that the zones keep out",
+    bug(
+        "lag excludes a voter",
+        edits(
+            transfer.choose_target, "if best is None or rank > best", "if _lag(core, replica) < 2"
+        ),
+    ),
+    bug(
+        "a learner is chosen",
+        edits(transfer.choose_target, "member.role is not Role.VOTER or ", ""),
+    ),
+)
+def lag_only_ranks_the_voters() -> None:
+    transcript = zoned("abc", "a")
+    tell_lag(transcript, {2: True, 3: True, 4: False})
+    do(transcript, "run 3")
+    assert voters(transcript, 1) == [1, 2, 3]
+    assert is_chosen(transcript, 2)
+
+
+@rule(
+    "lag outranks neither reluctance nor code that cannot read the data",
+    bug("it does", edits(transfer.choose_target, "-handicap,", "-_lag(core, replica), -handicap,")),
+    bug(
+        "it outranks reluctance",
+        edits(transfer.choose_target, "-handicap,", "-handicap, -_lag(core, replica),"),
+    ),
+)
+def lagging_voter_precedes_a_reluctant_or_handicapped_one() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2 4 expect=4", "node 3 expect=4 reluctant", "bond all", "run 3")
+    assert voters(transcript, 1) == [1, 2, 3, 4]
+    tell_lag(transcript, {2: False, 3: False, 4: True})
+    handicaps = {core_of(transcript, 2).me.peer: 1}
+    assert (
+        transfer.choose_target(core_of(transcript, 1), None, handicaps) == core_of(transcript, 4).me
+    )
+
+
+@rule(
+    "a state that keeps up with a log that is behind is no advantage",
+    bug("it is", edits(transfer._lag, "<= core.commit_index", "< 0")),
+)
+def voter_with_the_whole_log_precedes_one_that_must_catch_up() -> None:
+    transcript = group(1, 2, 3, more="window=1")
+    tell_lag(transcript, {2: False, 3: True})
+    do(transcript, "cut 2/1,3", "submit 1 a", "deliver", "submit 1 b", "deliver")
+    assert is_chosen(transcript, 3)
+
+
+@rule(
+    "what a peer has said about its lag ends with its bond",
+    bug("it is kept", skips(transfer.on_bond_changed)),
+)
+def restarted_voter_has_unknown_progress() -> None:
+    transcript = group(1, 2, 3)
+    tell_lag(transcript, {2: False, 3: False})
+    do(transcript, "crash 2", "start 2", "bond all", "run 1")
+    assert is_chosen(transcript, 3)

@@ -149,11 +149,6 @@ class Evaluator:
         return self._office is not None and bool(is_due)
 
     @property
-    def has_forwarded(self) -> bool:
-        """True if the queue has commands that another member has forwarded."""
-        return any(batch.is_forwarded for batch in self._queue)
-
-    @property
     def deadline(self) -> float:
         """The time of the next step, if it `has_work`."""
         return self._refuse_at if self._waited_at == self._applier.applied else -inf

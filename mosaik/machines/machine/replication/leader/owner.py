@@ -70,7 +70,6 @@ class MachineLeader:
         self._readiness = Readiness(port, runner, applier)
         self._gathering = Gathering()
         self._has_client_commands = False
-        self._resigned_term = 0
         self._owes_pause = False
         self._paused_until = -inf
 
@@ -118,8 +117,6 @@ class MachineLeader:
         if self._gathering.must_wait(self.evaluator.queued_commands, now):
             self._gathering.expect_more(_overlap(core.view, self.evaluator.queued_commands))
             return None
-        if self._applier.is_rebuilding:
-            self._resign_for_ready_member(core.view.term)
         position = core.next_position(now, wall_ms)
         proposal = self.evaluator.step(position, now, self._port.settings)
         if proposal is None:
@@ -131,15 +128,6 @@ class MachineLeader:
         self._owes_pause = self._loop.time() > now + _LONG_SLICE
         token = self._port.expect(partial(_send_replies, proposal))
         return Submit(token, proposal.payloads, proposal.kind, proposal.is_forwarded, position)
-
-    def _resign_for_ready_member(self, term: int) -> None:
-        """While this node rebuilds its state, resign once another member forwards a command.
-
-        Resigning earlier would not help: after a restart of all members, the others are restoring too.
-        """
-        if term != self._resigned_term and self.evaluator.has_forwarded:
-            self._resigned_term = term
-            self._port.resign()
 
     def schedule_work(self) -> None:
         port = self._port
