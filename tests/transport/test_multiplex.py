@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
@@ -12,6 +14,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import CloseReason, Link, MemoryHub, multiplex
 from mosaik.transport.contract import MAX_FIRST_FRAME
+from mosaik.transport.link import BaseLink
 from mosaik.transport.multiplex import FRAGMENT, HEADER, WINDOW, Multiplexer, Substream
 from tests.waiting import until
 
@@ -96,6 +99,32 @@ async def test_small_frame_overtakes_large_frame_of_another_stream(pair: Pair) -
     assert pair.near.streams.link.backlog < WINDOW + 2 * FRAGMENT
     await until(lambda: len(pair.far.events) == 2)
     assert [id_ for id_, _ in pair.far.events] == [small.id, large.id]
+
+
+@pytest.mark.parametrize(
+    ("is_flushed", "is_fast", "windows"), [(False, True, 1), (True, True, 4), (True, False, 0)]
+)
+async def test_flush_sends_more_windows_in_a_turn_only_if_the_link_takes_them(
+    is_flushed: bool, is_fast: bool, windows: int
+) -> None:
+    def send(frame: bytes) -> None:
+        link.backlog += len(frame)
+
+    def write() -> None:
+        if is_fast:
+            link.backlog = 0
+
+    link = Mock(BaseLink, backlog=0, send=send, flush=write, initiator=True, binding=b"")
+    link.remote, link.protocol = bytes(32), "test"
+    stream = End(link).streams.first
+    stream.send(bytes(10 * WINDOW))
+    queued = stream.queued
+    write()
+    if is_flushed:
+        stream.flush()
+    await asyncio.sleep(0)
+    assert (queued - stream.queued) // WINDOW == windows
+    stream.multiplexer.close(CloseReason.SUCCESS, "")
 
 
 async def test_close_of_link_sends_queued_frames_first(pair: Pair) -> None:

@@ -11,11 +11,13 @@ import msgspec
 import pytest
 
 from mosaik.consensus import Envelope
-from mosaik.consensus.messages import Target, TimeoutNow
+from mosaik.consensus.messages import AppendEntries, Target, TimeoutNow
 from mosaik.errors import DialError, GroupTerminated
 from mosaik.groups import Bond, Bonds, GroupKey
+from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Replica
+from mosaik.replica.bonds.bond import BondTable
 from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.wire import (
     BondFormed,
@@ -353,3 +355,16 @@ async def test_bond_closed_by_application_is_reestablished(members: Members) -> 
     await bonded(*members.groups)
     assert one.group.bonds().get(other.peer) is not bond
     assert [each.remote for each in one.group.bonds()] == [other.peer]
+
+
+@pytest.mark.parametrize(
+    ("entries", "commit_index", "flushes"), [(b"entry", 6, 1), (b"entry", 5, 0), (b"", 6, 0)]
+)
+async def test_bond_is_flushed_once_only_if_it_carries_committed_entries(
+    entries: bytes, commit_index: int, flushes: int
+) -> None:
+    bonds, bond = BondTable(), Mock(remote=b"peer")
+    bonds.add(bond)
+    body = AppendEntries(1, LogId(1, 5, 0), entries, commit_index, 0)
+    bonds.send([Mock(peer=b"peer", envelope=Mock(body=body))] * 2)
+    assert bond.flush.call_count == flushes
