@@ -86,6 +86,20 @@ async def test_closing_leader_avoids_a_lagging_voter(members: Members, storage: 
         assert (healthy.group.is_leader, healthy.group.term) == (True, term + 1)
 
 
+async def test_new_leader_knows_of_a_lag_that_began_before_its_term(members: Members) -> None:
+    slow, healthy, last = first_choice_first(*await members.form(3, STABLE))
+    if not healthy.group.is_leader:
+        await (await members.leader_first())[0].group.transfer_leadership(healthy.peer)
+    with hold_applying(slow):
+        await healthy.group.execute(ONE)
+        await asyncio.sleep(LONG)
+        await healthy.group.transfer_leadership(last.peer)
+        await asyncio.sleep(0.5)
+        term = last.group.term
+        await last.group.transfer_leadership()
+        assert (healthy.group.is_leader, healthy.group.term) == (True, term + 1)
+
+
 @both_kinds
 async def test_restoring_leader_hands_over(members: Members, machine: Any, call: Any) -> None:
     leader, slow, _ = await members.form(3, machine=machine)

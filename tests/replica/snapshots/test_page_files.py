@@ -345,16 +345,16 @@ async def test_leader_that_replays_its_log_after_a_bad_page_hands_over(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running: Any = replica_of(member.group)
-    applier, leader = running.host.applier, running.host.leader
+    applier = running.host.applier
     monkeypatch.setattr(applier, "_fill_buffer", lambda: False)
-    monkeypatch.setattr(running.port, "resign", resign := Mock())
+    monkeypatch.setattr(running.port, "on_outranked", hand_over := Mock())
     flip_bits(member.directory)
     with suppress(QueryOffline):
         await member.group.query(Shop.digest())
     await until(lambda: not applier.applied and running.view and running.view.is_leader)
-    leader.submit([b""], Mock(), is_forwarded=True)
-    running.port.wake()
-    await until(lambda: resign.called)
+    hand_over.reset_mock()
+    await until(lambda: hand_over.called)
+    assert applier.is_rebuilding
 
 
 async def test_reset_deletes_the_directory(member: Member) -> None:
