@@ -38,7 +38,10 @@ from tests.simulation.faults.rollout import Rollout
 from tests.simulation.faults.split_bootstrap import run_split_bootstrap
 from tests.simulation.liveness import check_recovery, require_convergence
 from tests.simulation.scenario import Scenario
-from tests.simulation.under_load import check_recovery_beside_clients, check_recovery_under_full_load
+from tests.simulation.under_load import (
+    check_recovery_beside_clients,
+    check_recovery_under_full_load,
+)
 from tests.simulation.workload.box_office import OfficeWorkload
 from tests.simulation.workload.clients import Clients
 from tests.simulation.workload.companion import Companion

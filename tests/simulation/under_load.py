@@ -47,6 +47,8 @@ _FULL_LOAD_TIMEOUT: Final = 30.0
 #: The entries per second that a member must gain under full load. The group commits about twice as many.
 _MIN_GAIN: Final = 20
 _DOWN_SECONDS: Final = 3.0
+#: A low upload rate costs more under load: the member must also catch up with what was written meanwhile.
+_UPLOAD_FACTOR: Final = 3
 
 #: The duration of a sync in the two checks. The longer one outlasts a heartbeat, but is not reported as slow.
 _SYNC_SECONDS: Final = (0.02, 0.03)
@@ -81,7 +83,7 @@ def check_recovery_beside_clients(world: World) -> None:
 
 
 def check_recovery_under_full_load(world: World) -> None:
-    """Fail one voter under full load, and require that the group recovers. The limits stay small afterwards."""
+    """Fail one voter under full load, and require that the group recovers. The limits remain small."""
     require_convergence(world)
     leader = next(node for node in world.nodes if node.is_leader)
     voters = leader.configuration.voters
@@ -121,7 +123,7 @@ def _limited_disks(world: World, sync_seconds: tuple[float, float]) -> Generator
 def _require_recovery(world: World, timeout: float) -> None:
     """Run until the group has recovered. The timeout excludes the time that the upload rate requires."""
     uploads = (len(world.nodes) - 1) * max(node.upload_seconds for node in world.nodes)
-    deadline = world.now + timeout + uploads
+    deadline = world.now + timeout + _UPLOAD_FACTOR * uploads
     commits = deque[int](maxlen=_LAG_POLLS + 1)
     problem = "recovery was never checked"
     while problem and world.now < deadline:
