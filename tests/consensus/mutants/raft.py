@@ -222,6 +222,7 @@ def a_late_message_truncates_below_the_commit(patch: pytest.MonkeyPatch) -> None
     Property.NO_BUG_REPORTED,
     Property.STORE_CONTRACT,
     Property.STATE_MACHINE_SAFETY,
+    Property.LEADER_COMPLETENESS,
     scenario=SMALL_MESSAGES,
 )
 def a_truncation_inside_a_run_keeps_all_of_it(patch: pytest.MonkeyPatch) -> None:

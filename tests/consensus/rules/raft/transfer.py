@@ -244,6 +244,7 @@ def voter_with_the_whole_log_precedes_one_that_must_catch_up() -> None:
     transcript = group(1, 2, 3, more="window=1")
     tell_lag(transcript, {2: False, 3: True})
     do(transcript, "cut 2/1,3", "submit 1 a", "deliver", "submit 1 b", "deliver")
+    do(transcript, "submit 1 c", "deliver")  # The window for committed entries holds two messages.
     assert is_chosen(transcript, 3)
 
 
