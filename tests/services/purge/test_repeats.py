@@ -258,7 +258,8 @@ def test_leader_that_is_being_restored_refuses_the_commands_of_sessions(
         cluster.execute(node, Add("first"))
         cluster.run_for(1)
         skips(SnapshotManager.poll).plant(monkeypatch)
-        applier_of(cluster.group(cluster.leader)).is_suspended = True
+        for each in (cluster.leader, *cluster.followers):  # Otherwise the leader would hand over.
+            applier_of(cluster.group(each)).is_suspended = True
         with pytest.raises((Offline, OutcomeUnknown), match="still applying its log"):
             cluster.execute(node, Add(MARK), timeout=3)
         assert not count_marked(cluster)
