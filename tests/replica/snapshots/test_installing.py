@@ -29,6 +29,8 @@ from tests.waiting import until
 class PrunedCore(ScriptedCore):
     """A scripted core that holds no entries in memory, and whose log is pruned up to its snapshot."""
 
+    unstable_bytes = 0
+
     snapshot: SnapshotRef | None = None
 
     @property
