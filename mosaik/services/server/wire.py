@@ -125,6 +125,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
         version: The machine version in force.
         cluster: The id of the member's cluster, or empty if it has none yet.
         is_lost: The member reports `ClusterLost`.
+        is_behind: Its state is being restored or is far behind its log. That is no ``problem``, because it
+            still takes commands. mosaik 0.14 neither sends nor reads this.
     """
 
     leader: PeerId | None
@@ -134,6 +136,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     version: int = 1
     cluster: _Short = b""
     is_lost: bool = False
+    is_behind: bool = False
 
 
 class Declared(msgspec.Struct, frozen=True, array_like=True):

@@ -8,6 +8,7 @@ from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
 from mosaik.replica.bonds.wire import CodeFit, SnapshotChunk
+from mosaik.services.server.wire import Replies, Welcome
 from mosaik.services.status import GroupReport
 from tests.golden import RECORDED
 from tests.golden.messages import show
@@ -17,7 +18,9 @@ from tests.golden.previous_release.releases import PREVIOUS, git, require_previo
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
     CodeFit: [", is_behind=None"],
     GroupReport: [", apply_lag_seconds=0.0"],
+    Replies: [", is_behind=False"],  # In its `MemberStatus`, as for `Welcome`.
     SnapshotChunk: [", sent_at=None"],
+    Welcome: [", is_behind=False"],
 }
 
 

@@ -20,7 +20,7 @@ from mosaik.services import leadership
 from mosaik.services.status.problems import node
 from tests.groups.lagging import hold_applying, restoring
 from tests.planting import Change, returns, skips, wraps
-from tests.support.members import STABLE, Member, Members
+from tests.support.members import SERVING, STABLE, Member, Members
 from tests.support.probes import applier_of, driver_of, machine_host_of, mesh_of, port_of
 from tests.waiting import until
 
@@ -212,6 +212,17 @@ async def test_lag_is_reported_on_both_sides_and_named_by_timeouts(members: Memb
     await slow.group.query(Counter.Value())
     assert await codes(slow) == await codes(leader) == []
     assert (await slow.group.inspect()).apply_lag_seconds == 0
+
+
+async def test_timeout_of_a_client_names_the_lag_only_while_it_lasts(members: Members) -> None:
+    member = await members.start(SERVING)
+    async with member.client(Counter()) as client:
+        await client.execute(ONE)
+        with hold_applying(member), pytest.raises(OutcomeUnknown, match="behind its log"):
+            await client.execute(ONE, timeout=2 * LONG)
+        await asyncio.sleep(LONG)
+        with hold_applying(member), pytest.raises(OutcomeUnknown, match="has not answered"):
+            await client.execute(ONE, timeout=0.1)
 
 
 async def test_state_that_always_trails_a_little_causes_no_problem_or_handover(
