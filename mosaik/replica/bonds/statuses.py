@@ -110,6 +110,11 @@ class PeerStatuses:
             return False
         return self._loop.time() > exchange.asked_at + _MAX_AGE
 
+    def is_sending(self, peer: bytes) -> bool:
+        """Return True if anything has recently arrived from a bonded peer, even if it was no reply."""
+        bond = self._bonds.get(peer)
+        return bond is not None and self._loop.time() <= bond.last_heard + _MAX_AGE
+
     def entry(self, peer: bytes) -> PeerEntry | None:
         """Return the entry of a peer that is or was bonded."""
         bond = self._bonds.get(peer)

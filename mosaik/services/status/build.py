@@ -234,10 +234,29 @@ def _leader_reply(running: RunningGroup, view: View) -> StatusReply | None:
 
 
 def is_connected(running: RunningGroup, peer: bytes) -> bool:
-    """Return True if a peer is this node, or is bonded with it and not silent."""
+    """Return True if a peer is this node, or is bonded with it and not silent.
+
+    On a slow link, a request or its reply waits behind the megabytes of entries for a member that is
+    catching up. Any other traffic then shows that the peer is there.
+    """
     if peer == running.node.peer:
         return True
-    return running.bonds.contains_peer(peer) and not running.mesh.statuses.is_silent(peer)
+    statuses = running.mesh.statuses
+    if statuses.is_silent(peer):
+        return statuses.is_sending(peer) and _carries_catch_up(running, peer)
+    return running.bonds.contains_peer(peer)
+
+
+def _carries_catch_up(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if one end of the bond with a peer leads, and the other lacks committed entries."""
+    core = running.port.core
+    if core is None or (leader := core.view.leader) is None:
+        return False
+    if leader.peer == peer:
+        # Once it is online, this node reports no `catching_up`, and would look healthy and ready.
+        return core.is_behind_leader and not running.state.online.value
+    match_index = running.match_indices().get(peer)
+    return match_index is not None and match_index < core.view.commit_index
 
 
 def is_available(running: RunningGroup, peer: bytes) -> bool:

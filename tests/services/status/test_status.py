@@ -11,10 +11,12 @@ import pytest
 from mosaik import __version__
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown, StorageFull, StorageUnavailable
-from mosaik.machines import Counter
+from mosaik.machines import Counter, Map
 from mosaik.primitives.ids import Digest
 from mosaik.replica import state
 from mosaik.replica.bonds import statuses
+from mosaik.replica.bonds.bond import Bond
+from mosaik.replica.bonds.wire import BondMessage, bond_codec
 from mosaik.replica.telemetry.activity import MAX_EVENTS, Activity
 from tests.services.status.reports import SECRET, Broken, codes, report_with
 from tests.support.fakes import FakeStore, fast
@@ -155,6 +157,35 @@ async def test_silent_member_delays_one_call_and_becomes_unreachable(
     )
     exchange.asked_at -= 60
     assert silent.peer.hex() in [each.peer for each in (await leader.group.inspect()).problems]
+
+
+async def test_member_that_catches_up_on_a_slow_link_is_reachable_until_it_freezes(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, slow, _ = await members.form(3, STABLE, machine=lambda: Map(int, bytes))
+    await slow.stop()
+    for key in range(12):
+        await leader.group.execute(Map.Insert(key, bytes(100_000)))
+    loop, send, free_at = asyncio.get_running_loop(), Bond.send, 0.0
+
+    def send_slowly(bond: Bond, message: BondMessage) -> None:
+        nonlocal free_at
+        if bond is leader.group.bonds().get(slow.peer):
+            free_at = max(free_at, loop.time()) + len(bond_codec.encode(message)) / 200_000
+            loop.call_at(free_at, send, bond, message)
+        else:
+            send(bond, message)
+
+    monkeypatch.setattr(Bond, "send", send_slowly)
+    await slow.join().when().leader_elected()
+    for _ in range(2):
+        await asyncio.sleep(2)  # Virtual time.
+        for report in await asyncio.gather(leader.group.inspect(), slow.group.inspect()):
+            assert set(codes(report)) <= {"member_lagging", "catching_up"}
+    assert mesh_of(leader.group).statuses.is_silent(slow.peer)
+    assert mesh_of(slow.group).statuses.is_silent(leader.peer)
+    monkeypatch.setattr(Bond, "last_heard", loop.time() - 60)
+    assert "member_unreachable" in codes(await leader.group.inspect())
 
 
 async def test_node_waiting_for_bootstrap_says_how_many_nodes_have_met(members: Members) -> None:
