@@ -35,18 +35,20 @@ CONFIG = ConsensusConfig(
 @pytest.fixture
 def slow_link(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep every connection busy after a write, for as long as its bytes take at `RATE`."""
-    flush = Connection._flush
+    flush = Connection.flush
     busy_until = defaultdict[Connection, float](float)
 
     def flush_when_free(connection: Connection) -> None:
         loop = connection._loop
         if loop.time() < busy_until[connection]:
-            loop.call_at(busy_until[connection], flush_when_free, connection)
+            if not connection._scheduled:
+                connection._scheduled = True
+                loop.call_at(busy_until[connection], connection._flush)
         else:
             busy_until[connection] = loop.time() + min(connection._out_size, CHUNK) / RATE
             flush(connection)
 
-    monkeypatch.setattr(Connection, "_flush", flush_when_free)
+    monkeypatch.setattr(Connection, "flush", flush_when_free)
 
 
 @pytest.mark.slow
