@@ -57,6 +57,7 @@ BACKGROUND_PROBLEMS: Final = frozenset(
 )
 
 #: The background problems that a member sends in `StatusReply.notices`, and not among its ``problems``.
+#: That hides no code from mosaik 0.14, which reads both and takes an unknown code for ill health.
 NOTICES: Final = frozenset({"backup_split", *log_time.TEXTS})
 
 #: A member that reports one of these does not help the quorum.
