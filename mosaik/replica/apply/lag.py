@@ -10,6 +10,10 @@ The driver's housekeeping notes how far the log could be applied, so a write pay
 The lag is the age of the oldest such sample that the applier has not reached. It is therefore never too high.
 A quiescent group has no housekeeping, so a timer asks for it while the state is behind. That does not step
 the core, and the group stays quiescent.
+
+Work that only a leader does can cause the lag. Each successor would then fall behind too, and the leadership
+would circle. So a member that has led while behind, has caught up as a follower, and soon falls behind again
+as the leader, keeps the leadership for a while.
 """
 
 import asyncio
@@ -25,6 +29,8 @@ from mosaik.replica.state import LAG_SECONDS
 #: state that stands still for a year collects only about a thousand samples.
 _MIN_SPACING: Final = 0.1
 _RELATIVE_SPACING: Final = 1 / 64
+#: Seconds after a lagging leader's term in which a new lag counts as caused by leading.
+_RELAPSE_SECONDS: Final = 600.0
 
 
 class ApplyLag:
@@ -38,6 +44,9 @@ class ApplyLag:
         self._samples: deque[tuple[int, float]] = deque()
         self._has_caught_up = False
         self._leads_behind_since = inf
+        #: When this member last lost the leadership while it was behind.
+        self._relieved_at = -inf
+        self._kept_up_as_follower = False
         self._timer: asyncio.TimerHandle | None = None
 
     def seconds(self) -> float:
@@ -61,7 +70,13 @@ class ApplyLag:
     def should_hand_over(self) -> bool:
         """Return True at a leader that has been behind for a heartbeat. A brief restore needs no move."""
         due = self._leads_behind_since + self._port.settings.heartbeat_interval
-        return self._loop.time() >= due and bool(self.is_behind())
+        return (
+            self._loop.time() >= due and bool(self.is_behind()) and not self._is_caused_by_leading()
+        )
+
+    def _is_caused_by_leading(self) -> bool:
+        is_relapse = self._loop.time() < self._relieved_at + _RELAPSE_SECONDS
+        return is_relapse and self._kept_up_as_follower and not self._applier.is_rebuilding
 
     def explain(self, timeout: float) -> str:
         """Return the lag as a cause of a call's timeout, or "" if it is too small to be one."""
@@ -83,6 +98,10 @@ class ApplyLag:
             samples.append((view.applicable_index, now))
         self._has_caught_up |= 0 < view.catch_up_index <= applied
         is_behind = self.is_behind()
+        if not view.is_leader:
+            self._kept_up_as_follower = is_behind is False
+            if self._leads_behind_since < inf:
+                self._relieved_at = now
         # Without a catch-up index, a leader does not know what a better placed voter must have applied.
         leads_behind = is_behind and view.is_leader and view.catch_up_index
         self._leads_behind_since = min(self._leads_behind_since, now) if leads_behind else inf

@@ -194,6 +194,32 @@ async def test_leader_stays_if_all_lag_alike(members: Members) -> None:
         await assert_lagging_leader_stays(leader)
 
 
+async def test_leader_that_lags_only_while_it_leads_hands_over_once(members: Members) -> None:
+    first, second = await members.form(2, STABLE)
+    for leader, successor in (first, second), (second, first):
+        with hold_applying(leader):
+            await leader.group.feed(ONE)
+            await asyncio.sleep(1.5 * LONG)
+            assert successor.group.is_leader
+        await asyncio.sleep(0.5)
+    with hold_applying(first):
+        await first.group.feed(ONE)
+        await asyncio.sleep(1.5 * LONG)
+        assert first.group.is_leader
+        with patch.object(lag, "_RELAPSE_SECONDS", 0):
+            await until(lambda: second.group.is_leader)
+
+
+async def test_member_that_lags_as_a_follower_too_hands_over_each_time(members: Members) -> None:
+    slow, healthy = await members.form(2, STABLE)
+    with hold_applying(slow):
+        await slow.group.feed(ONE)
+        await asyncio.sleep(1.5 * LONG)
+        await healthy.group.transfer_leadership(slow.peer)
+        await asyncio.sleep(LONG)
+        assert healthy.group.is_leader
+
+
 async def test_lag_is_reported_on_both_sides_and_named_by_timeouts(members: Members) -> None:
     leader, slow, _ = await members.form(3, STABLE)
     with hold_applying(slow):
@@ -310,6 +336,10 @@ BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
             leadership._can_lead,
             lambda original: lambda status, required_index: original(status, 0),
         ),
+    ),
+    "the leadership circles": (
+        test_leader_that_lags_only_while_it_leads_hands_over_once,
+        returns(ApplyLag._is_caused_by_leading, False),
     ),
     "timeouts name no cause": (
         test_lag_is_reported_on_both_sides_and_named_by_timeouts,
