@@ -15,6 +15,7 @@ from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.transport import Link
+from tests.replica.bonds.bonding import MACHINE
 from tests.support.fakes import KEY
 from tests.support.members import AnyGroup, Members
 from tests.support.probes import discovery_of
@@ -51,7 +52,7 @@ def reflect(node: Network, link: Link, frame: bytes) -> None:
     """Send the initiator's own proof back to it."""
     proof = start_codec.decode(frame).proof
     entry = node.discovery().catalog().local()
-    link.send(end_codec.encode(HandshakeEnd(proof, entry.raw, SUPPORTED)))
+    link.send(end_codec.encode(HandshakeEnd(proof, entry.raw, SUPPORTED, MACHINE)))
 
 
 async def test_reflected_proof_is_refused(members: Members) -> None:
