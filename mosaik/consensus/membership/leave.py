@@ -58,7 +58,7 @@ def on_leave_reply(core: Core, sender: Replica, reply: LeaveReply) -> None:
     if sender != core.leader_id and not reply.index:
         return
     if reply.replica == core.me:
-        if reply.index and core.leave.tokens:
+        if reply.index and core.leave.tokens and not _was_added_after(core, reply.index):
             _complete(core, _take_tokens(core), "this replica was removed at its own request")
     elif reply.index:
         for token in core.leave.forwarded.pop(reply.replica, []):
@@ -66,6 +66,15 @@ def on_leave_reply(core: Core, sender: Replica, reply: LeaveReply) -> None:
     elif reply.leader == sender:
         for token in core.leave.forwarded.pop(reply.replica, []):
             core.respond(Refused(token, reply.leader, reply.reason))
+
+
+def _was_added_after(core: Core, index: int) -> bool:
+    """Return True if a delayed request to join has undone this replica's removal at ``index``.
+
+    Only a committed addition counts. If a new leader dropped it, nothing would tell this replica so.
+    """
+    member = core.configuration.find(core.me)
+    return member is not None and index < member.joined <= core.commit_index
 
 
 def _leader_to_ask(core: Core) -> Replica | None:

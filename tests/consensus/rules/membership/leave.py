@@ -13,6 +13,7 @@ from mosaik.consensus.membership import (
 from mosaik.consensus.messages import (
     AppendEntries,
     JoinRequest,
+    LeaveReply,
     LeaveRequest,
     RequestVote,
     RolledBack,
@@ -514,3 +515,18 @@ def second_voter_leaves_only_after_the_first_has_stored_its_removal() -> None:
     assert leader.log.stable < leader.config_index
     assert "n2 reports: left" not in lines
     assert "n2 reports: left" in do(transcript, "run 1")
+
+
+@rule(
+    "a confirmation that is older than the replica's membership does not end its leave",
+    bug("it does", returns(leave._was_added_after, False)),
+)
+def replica_that_was_added_again_asks_to_leave_again() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4", "bond all", "run 1", "leave 4", "drop all")
+    core = core_of(transcript, 4)
+    inject(transcript, 1, 4, LeaveReply(core.me, 1, core.leader_id))
+    assert not core.leave.has_left
+    do(transcript, "run 2")
+    assert core.leave.has_left
+    assert core_of(transcript, 1).configuration.find(core.me) is None
