@@ -6,6 +6,7 @@ import json
 import textwrap
 from collections import Counter
 from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -16,8 +17,9 @@ from mosaik._util.validation import did_you_mean
 from mosaik.cli.local_classes import CLASS_NAME, search_working_directory
 from mosaik.cli.options import json_option
 from mosaik.cli.output import hide_log, print_lines, progress_bar
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.adapter.plugin import class_url
+from mosaik.storage.stacks import origin_of
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
@@ -129,15 +131,26 @@ def check(
         else BackendUnderTest(url if server else url_template(url), server=server)
     )
     selected = _select_rules([*only, *(_QUICK if quick else ())])
-    # The rules provoke warnings and errors on purpose.
-    with progress_bar("checking", len(selected), "rules") as count, hide_log("mosaik"):
+    upcoming = (f"checking {each.id}" for each in selected)
+    with (
+        progress_bar("opening a new store", len(selected), "rules") as bar,
+        hide_log("mosaik"),  # The rules provoke warnings and errors on purpose.
+        _locating_errors(),
+    ):
+
+        def advance(count: int = 1) -> None:
+            bar.label = next(upcoming, "checked")
+            bar(count)
+
+        backend.describe()  # A store that hangs here must not seem to hang in the first rule.
+        advance(0)
         card = check_backend(
             backend,
             seed=seed,
             thorough=thorough,
             only=selected,
             waive=[Guarantee(name) for name in waive],
-            progress=lambda: count(1),
+            progress=advance,
         )
     if as_json:
         summary = {
@@ -151,6 +164,25 @@ def check(
         print_lines(_lines(card))
     if not card.passed:
         raise click.exceptions.Exit(1 if card.failed else _NOT_VERIFIED)
+
+
+@contextmanager
+def _locating_errors() -> Generator[None]:
+    """Name the step and the store's line if the store raises before the rules, which report their own."""
+    from mosaik.testing.storage.errors import related_errors
+
+    try:
+        yield
+    except MosaikError as error:
+        raised = next(filter(origin_of, related_errors(error)), None)
+        if raised is None:
+            raise
+        origin = origin_of(raised)
+        where = "" if origin in str(error) else f" ({type(raised).__name__}{origin})"
+        raise StorageUnavailable(
+            "no rule was run, because the kit could not open, self-test and close a new store: "
+            f"{error}{where}"
+        ) from error
 
 
 def url_template(url: str) -> str:

@@ -70,10 +70,11 @@ def check_bucket(url: str, *, as_json: bool) -> None:
     bucket = _Bucket(StorageURL.parse(url))
     tests = [name for name in vars(SnapshotStoreConformance) if name.startswith("test_")]
     results: list[_Result] = []
-    with progress_bar("checking", len(tests), "rules") as count:
-        for name in tests:
-            results.append(bucket.check(name.removeprefix("test_")))
-            count(1)
+    with progress_bar("checking", len(tests), "rules") as bar:
+        for name in (each.removeprefix("test_") for each in tests):
+            bar.label = f"checking {name}"
+            bar(1 if results else 0)  # This counts the previous rule.
+            results.append(bucket.check(name))
     passed = all(each.outcome is RuleOutcome.PASSED for each in results)
     verdict = GuaranteeVerdict.VERIFIED if passed else GuaranteeVerdict.FAILED
     if as_json:

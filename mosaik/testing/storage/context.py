@@ -156,9 +156,10 @@ class RuleContext:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *failure: Any) -> None:
         try:
-            self._stack.close()
+            # With `close()`, an error of closing would lose the rule's failure as its context.
+            self._stack.__exit__(*failure)
         finally:
             for path in self.directory.parent.iterdir():
                 if path.is_dir():

@@ -1,7 +1,7 @@
 """Exceptions with which a conformance rule reports that it did not pass, and their descriptions."""
 
 from mosaik._system.shortage import with_causes
-from mosaik.storage.stacks import format_stack, lines_of
+from mosaik.storage.stacks import format_stack, lines_of, origin_of
 
 
 class RuleViolation(AssertionError):
@@ -23,11 +23,29 @@ class NotApplicable(NotVerifiable):
     """
 
 
+def related_errors(error: BaseException) -> list[BaseException]:
+    """Return an error, its causes, and then the store's errors that mosaik was handling meanwhile.
+
+    A second failure, as of `close()` after a failed write, must not hide the first. What a store has
+    caught itself is left out, because its secrets were not masked.
+    """
+    causes = with_causes(error)
+    found = causes.copy()
+    for each in found:  # The list grows.
+        handled = each.__context__
+        if handled is not None and not any(line.is_foreign for line in lines_of(handled)[:1]):
+            found += [other for other in with_causes(handled) if other not in found]
+    return causes + [each for each in found[len(causes) :] if origin_of(each)]
+
+
 def describe_error(error: BaseException) -> str:
     """Describe an error by its class and text, its causes, the store's lines that raised, and its notes."""
     text = f"{type(error).__name__}: {error}"
-    for each in with_causes(error):
-        if (str(each) or type(each).__name__) not in text:
+    causes = with_causes(error)
+    for each in related_errors(error):
+        if each not in causes:
+            text += f"\nafter {type(each).__name__}: {each}"
+        elif (str(each) or type(each).__name__) not in text:
             text += f"\ncaused by {type(each).__name__}: {each}"
         if not isinstance(each, RuleViolation):
             text += format_stack(lines_of(each))

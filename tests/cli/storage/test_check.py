@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -12,6 +13,7 @@ from mosaik.errors import ConfigError
 from mosaik.testing.faults import DiskFaults
 from mosaik.testing.storage import Rule, RuleOutcome, RuleResult, report_card
 from mosaik.testing.storage.report_card import NOT_SELECTED
+from tests.testing.storage.first_stores import RefusesOneMethod
 
 
 def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[str]) -> None:
@@ -55,6 +57,33 @@ def test_check_exits_with_status_one_on_failed_rule(
     assert "functional            failed" in out
     assert "failed: LOG-02 · Appended entries" in out
     assert "functional has failed. Fix the store or its settings, or use another database." in out
+
+
+@pytest.mark.parametrize("method", ["open", "state", "read", "write", "close"])
+def test_check_names_step_and_line_if_new_store_raises_an_error_of_mosaik(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    monkeypatch.setattr(RefusesOneMethod, "refused", method)
+    name = f"{RefusesOneMethod.__module__}:RefusesOneMethod"
+    assert main(["storage", "check", name, "--only", "LOG-02"]) == 1
+    expected = r"self-test.*another writer was here.*StorageLocked at .*first_stores.py:\d+"
+    assert re.search(expected, capsys.readouterr().err)
+
+
+def test_check_progress_names_the_rule_that_is_running(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shown: dict[str, str] = {}
+
+    def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
+        shown[rule.id] = capsys.readouterr().err
+        return RuleResult(rule.id, rule.statement, rule.guarantee, RuleOutcome.PASSED)
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    monkeypatch.setattr("mosaik.cli.output._LINE_INTERVAL", 0)
+    main(["storage", "check", "memory", "--only", "LOG-07", "--only", "LOG-02"])
+    assert shown["LOG-02"].startswith("checking LOG-02: 0 of 2 rules")
+    assert shown["LOG-07"].startswith("checking LOG-07: 1 of 2 rules")
 
 
 @pytest.mark.parametrize(

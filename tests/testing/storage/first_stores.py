@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from examples.journal import Journal
-from mosaik.errors import StorageUnavailable
+from mosaik.errors import StorageLocked, StorageUnavailable
 from mosaik.storage import Batch
 
 #: Ends the calls that hang in this process.
@@ -96,6 +96,46 @@ class WrapsItsError(Raises):
             super().go_wrong()
         except ValueError as error:
             raise StorageUnavailable("no luck") from error
+
+
+class AlsoFailsToClose(Journal):
+    """Cannot read a log's first entry, and then cannot be closed."""
+
+    is_broken = False
+
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        rows = dict(super().read(first, last))
+        if 1 in rows:
+            self.is_broken = True
+            raise StorageLocked("the cursor is busy")
+        return rows.items()
+
+    def close(self) -> None:
+        super().close()
+        if self.is_broken:
+            raise ValueError("still busy")
+
+
+class HandlesAnError(Raises):
+    def go_wrong(self) -> None:
+        try:
+            super().go_wrong()
+        except ValueError:
+            raise StorageUnavailable("no luck") from None
+
+
+class RefusesOneMethod(Journal):
+    """Raises one of mosaik's own errors in the method that ``refused`` names."""
+
+    refused = ""
+
+    def __getattribute__(self, name: str) -> object:
+        return self.refuse if name == type(self).refused else super().__getattribute__(name)
+
+    def refuse(self, *_: object) -> None:
+        if type(self).refused == "close":
+            self.db.close()
+        raise StorageLocked("another writer was here")
 
 
 class Hangs(Raises):

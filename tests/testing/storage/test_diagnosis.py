@@ -91,6 +91,20 @@ def test_failed_rule_has_the_exception_and_its_stack(store: type, id_: str) -> N
     assert re.search(STACK, detail), detail
 
 
+@pytest.mark.parametrize(
+    "id_", ["LOG-02", pytest.param("MODEL-01", marks=[pytest.mark.slow, needs_workers])]
+)
+def test_failed_rule_has_the_first_error_although_closing_fails_too(id_: str) -> None:
+    detail = run(stores.AlsoFailsToClose, id_).detail
+    assert re.search(r"StorageLocked: the cursor is busy\n.*first_stores.py:\d+ in read", detail)
+
+
+def test_failed_rule_omits_an_error_that_the_store_has_handled() -> None:
+    detail = run(stores.HandlesAnError, "LOG-02").detail
+    assert "no luck" in detail
+    assert "document too large" not in detail
+
+
 @needs_workers
 @pytest.mark.slow
 def test_crashed_worker_is_reported_with_its_stack() -> None:
