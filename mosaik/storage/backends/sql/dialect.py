@@ -38,10 +38,14 @@ class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 class LockHolder(msgspec.Struct, frozen=True):
-    """The session that holds a lock, as far as the server reveals it."""
+    """The session that holds a lock, as far as the server reveals it.
+
+    ``obstacle`` says what its commit waits for, and the remedy, if no timeout ends that wait.
+    """
 
     name: str = "another session"
     idle_seconds: float = 0.0
+    obstacle: str = ""
 
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):

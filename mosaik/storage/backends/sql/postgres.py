@@ -74,6 +74,18 @@ _SHARED_SESSIONS: Final = (
     "its own for its lock and its settings; use session pooling (in PgBouncer: pool_mode = session for "
     "this database or user), or connect to PostgreSQL directly"
 )
+#: Ending the session is no remedy: its commit would stay without a copy, and the next would wait too.
+_WAITS_FOR_STANDBY: Final = (
+    "its commit waits for a synchronous standby. Start or reconnect a standby that "
+    "synchronous_standby_names lists. To go on without one, at the risk of losing writes in a failover, "
+    "run ALTER SYSTEM SET synchronous_standby_names = '' and then SELECT pg_reload_conf()"
+)
+_NEEDS_PRIMARY: Final = (
+    "A store needs the primary: start it and name it in the URL, or if it is gone for good, "
+    "promote a standby with pg_ctl promote"
+)
+#: How libpq rejects a host for ``target_session_attrs``, and a standby without hot_standby a client.
+_NOT_PRIMARY: Final = re.compile(r"session is read-only|[Hh]ot standby mode")
 #: The epoch check must lock the row. That waits for a concurrent open and then tests the row that it left,
 #: whereas a plain SELECT would still see the old epoch.
 _CONDITIONAL_INSERT: Final = """
@@ -176,7 +188,19 @@ class PostgresDialect:
         settings["application_name"] = arguments["application_name"]
 
         def connect() -> object:
-            driver = _connect(url, arguments, options.timeout)
+            import psycopg
+
+            try:
+                driver = _connect(url, arguments, options.timeout)
+            except psycopg.OperationalError as error:
+                if not (_NOT_PRIMARY.search(str(error)) and self.is_transient(error)):
+                    raise
+                raise StorageUnavailable(
+                    "no host takes writes, and at least one is a standby or read-only. "
+                    f"{_NEEDS_PRIMARY}. The attempts: {' '.join(str(error).split())}",
+                    url=url.text(),
+                    is_transient=True,
+                ) from error
             try:
                 _refuse_single_user_mode(driver, url.text())
                 self._pooled_backend = _pooled_backend(
@@ -236,7 +260,7 @@ class PostgresDialect:
         row = connection.execute(
             text(
                 "SELECT a.pid, a.application_name, a.client_addr, "
-                "extract(epoch FROM now() - a.state_change) FROM pg_locks l "
+                "extract(epoch FROM now() - a.state_change), a.wait_event FROM pg_locks l "
                 "JOIN pg_stat_activity a ON a.pid = l.pid WHERE l.locktype = 'advisory' AND l.granted "
                 "AND l.classid = :high AND l.objid = :low"
             ),
@@ -245,7 +269,8 @@ class PostgresDialect:
         if row is None:
             return LockHolder()
         session = f"session {row[0]} ({row[1]}, from {row[2] or 'the local socket'})"
-        return LockHolder(session, float(row[3] or 0))
+        obstacle = _WAITS_FOR_STANDBY if row[4] == "SyncRep" else ""
+        return LockHolder(session, float(row[3] or 0), obstacle)
 
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
@@ -396,6 +421,10 @@ def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], 
                 "between must use session pooling and keep the session's settings",
                 url=url,
             )
+    if driver.execute("SELECT pg_is_in_recovery() FOR UPDATE").fetchall() == [(True,)]:
+        raise StorageUnavailable(
+            f"the server is a standby. {_NEEDS_PRIMARY}", url=url, is_transient=True
+        )
     name = "default_transaction_read_only"
     if driver.execute("SELECT current_setting(%s) FOR UPDATE", (name,)).fetchall() == [("on",)]:
         remedy = f"SET {name} = off, and then ALTER ROLE CURRENT_USER SET {name} = off"
@@ -433,7 +462,8 @@ def _limit_waits(driver: Any, seconds: float) -> None:
         except TimeoutError as error:
             driver.close()
             raise psycopg.OperationalError(
-                f"no response within {seconds:g} s; the connection was closed"
+                f"no response within {seconds:g} s, as when the server is unreachable or a commit waits "
+                "for a synchronous standby; the connection was closed"
             ) from error
 
     driver.wait = wait

@@ -98,7 +98,7 @@ def _program(name: str, *directories: Path) -> str:
 
 class _Postgres(Kind):
     name, scheme, driver = "postgres", "postgresql", "postgresql+psycopg"
-    ready = b"database system is ready to accept connections"
+    ready = b"database system is ready to accept"  # A standby goes on with "read-only".
 
     @staticmethod
     def _program(name: str) -> str:
