@@ -10,7 +10,7 @@ import pytest
 
 from mosaik import GroupKey
 from mosaik.consensus.raft import transfer
-from mosaik.errors import OutcomeUnknown, QueryOffline
+from mosaik.errors import MosaikError, OutcomeUnknown, QueryOffline
 from mosaik.groups import Reluctant
 from mosaik.machines import Counter, Machine, command
 from mosaik.replica.apply import lag
@@ -249,6 +249,20 @@ async def test_timeout_of_a_client_names_the_lag_only_while_it_lasts(members: Me
         await asyncio.sleep(LONG)
         with hold_applying(member), pytest.raises(OutcomeUnknown, match="has not answered"):
             await client.execute(ONE, timeout=0.1)
+
+
+async def test_timeout_of_a_client_names_the_lag_of_a_member_that_awaits_a_new_leader(
+    members: Members,
+) -> None:
+    leader, slow, _ = await members.form(3, STABLE, SERVING)
+    async with slow.client(Counter()) as client:
+        await client.execute(ONE)
+        with hold_applying(*members):
+            await leader.group.feed(ONE)
+            await asyncio.sleep(LONG)
+            await leader.group.transfer_leadership(slow.peer)
+            with pytest.raises(MosaikError, match=r"reports that .* is behind its log"):
+                await client.execute(ONE, timeout=2 * LONG)
 
 
 async def test_state_that_always_trails_a_little_causes_no_problem_or_handover(
