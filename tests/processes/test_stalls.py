@@ -114,7 +114,12 @@ def hold_gil() -> None:
 
 
 @pytest.mark.parametrize("blocks", [sleep, collect, hold_gil])
-async def test_loop_watch_detects_blocked_loop(blocks: Callable[[], None]) -> None:
+async def test_loop_watch_detects_blocked_loop(
+    blocks: Callable[[], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Threads of earlier tests may wait for a core meanwhile, which would be subtracted from the stall.
+    threads, earlier = threading.enumerate, {*threading.enumerate()} - {threading.current_thread()}
+    monkeypatch.setattr(threading, "enumerate", lambda: [*{*threads()} - earlier])
     interval = sys.getswitchinterval()
     # Otherwise the loop wakes up to ask for the GIL, and its waits for a core are subtracted.
     sys.setswitchinterval(60)
