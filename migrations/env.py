@@ -13,7 +13,12 @@ from mosaik.errors import MosaikError
 from mosaik.storage import StorageURL, skip_mosaik_tables
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.backends.sql.postgres import postgresql
-from mosaik.storage.backends.sql_tables.schema import metadata, stores, version_table_name
+from mosaik.storage.backends.sql_tables.schema import (
+    metadata,
+    sqlite_metadata,
+    stores,
+    version_table_name,
+)
 from mosaik.storage.options import read_options
 from mosaik.storage.server_url import SERVERS, normalize
 
@@ -28,8 +33,10 @@ def type_differs(_context: object, _found: object, column: object, *_types: obje
 
 
 def configure(dialect: str, **options: Any) -> None:
+    # The later revisions of SQLite are in a subdirectory, so that "head" is never one of them on a server.
+    context.script.recursive_version_locations = dialect == "sqlite"
     context.configure(
-        target_metadata=metadata,
+        target_metadata=sqlite_metadata if dialect == "sqlite" else metadata,
         version_table=version_table_name(dialect),
         include_name=is_own,
         compare_type=type_differs,

@@ -28,6 +28,7 @@ def test_wheel_contains_package_types_and_migrations(wheel: zipfile.ZipFile) -> 
     assert {"mosaik/__init__.py", "mosaik/py.typed", "mosaik/migrations/env.py"} <= names
     assert {f"mosaik/monitoring/dashboard/{name}" for name in ("index.html", "main.js")} <= names
     assert any(name.startswith("mosaik/migrations/versions/") for name in names)
+    assert any(name.startswith("mosaik/migrations/versions/sqlite/") for name in names)
     assert not [name for name in names if name.split("/")[0] in {"tests", "bench", "docs"}]
 
 

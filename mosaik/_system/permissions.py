@@ -3,6 +3,8 @@
 import os
 import stat
 import sys
+from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
 if sys.platform == "win32":
@@ -14,6 +16,7 @@ _TRUSTED: Final = ("S-1-5-18", "S-1-5-32-544", "S-1-3-4")
 _READ: Final = 0x8000_0001
 #: FILE_WRITE_DATA, FILE_APPEND_DATA, WRITE_DAC, WRITE_OWNER, GENERIC_ALL and GENERIC_WRITE.
 _WRITE: Final = 0x500C_0006
+_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 class ModeAccess(NamedTuple):
@@ -48,3 +51,21 @@ def read_access(descriptor: int) -> ModeAccess | ListedAccess:
         mode = stat.S_IMODE(status.st_mode)
         is_shared = bool(mode & stat.S_IRGRP) and status.st_gid in {os.getegid(), *os.getgroups()}
         return ModeAccess(mode, status.st_uid, os.geteuid(), is_shared)
+
+
+def is_private(path: Path) -> bool:
+    """Return True if a file's mode gives nothing to other users. On Windows a mode says nothing."""
+    return sys.platform == "win32" or not path.stat().st_mode & _OTHERS
+
+
+def make_private(path: Path) -> bool:
+    """Take away what a file's mode gives to other users. Return False if it stays as it was."""
+    with suppress(
+        OSError
+    ):  # Only the owner may change it, and some file systems ignore the change.
+        mode = path.stat().st_mode
+        # A sticky directory, such as /tmp, is meant to be shared.
+        if not (is_private(path) or mode & stat.S_ISVTX):
+            path.chmod(stat.S_IMODE(mode) & ~_OTHERS)
+        return is_private(path)
+    return False

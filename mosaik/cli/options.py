@@ -103,7 +103,7 @@ def configured_store_url() -> str | None:
 
 
 def store_or_configured(url: str | None) -> str:
-    """Return the store for a command that only reads it."""
+    """Return the store for a command that cannot lose its data."""
     if url is None and (url := configured_store_url()) is None:
         raise click.UsageError(
             "name a store, or set [storage] url in ./mosaik.toml or the --config file"

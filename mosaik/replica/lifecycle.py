@@ -391,7 +391,13 @@ class RunningGroup:
         config = self.config
         with reporting_stall(config):
             opened = await open_log(
-                self.storage, config, self.node, self.machine, self._last_log, self._corruption
+                self.storage,
+                config,
+                self.node,
+                self.machine,
+                self._last_log,
+                self._corruption,
+                self.stopping.is_set,
             )
         self._last_log = opened.storage
         try:

@@ -2,7 +2,14 @@
 
 from typing import Final
 
-_TABLES: Final = ("mosaik_meta", "mosaik_rows", "mosaik_stores", "mosaik_version")
+_TABLES: Final = (
+    "mosaik_entries",
+    "mosaik_meta",
+    "mosaik_rows",
+    "mosaik_state",
+    "mosaik_stores",
+    "mosaik_version",
+)
 
 
 def skip_mosaik_tables(name: str | None, type_: str, parent_names: object) -> bool:

@@ -23,6 +23,7 @@ from mosaik._util.validation import nearest
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
+from mosaik.storage.adapter.builtin_engine import BuiltinPlugin
 from mosaik.storage.adapter.plugin import (
     ClassPlugin,
     instance_url,
@@ -197,10 +198,16 @@ def _absolute(data_dir: str | os.PathLike[str] | None) -> Path | None:
     return Path(data_dir).absolute() if data_dir is not None else None
 
 
-def instance_for(where: str, data_dir: Path) -> Storage[Any] | AsyncStorage[Any] | None:
+def instance_for(where: str, data_dir: Path | None) -> Storage[Any] | AsyncStorage[Any] | None:
     """Construct the application's store that a URL names. Return None for any other kind of backend."""
     plugin, url, options = _resolve_backend(where)
     return plugin.instance(url, options, data_dir) if isinstance(plugin, ClassPlugin) else None
+
+
+def builtin_for(where: str, data_dir: Path | None) -> Storage[Any] | None:
+    """Construct the built-in store with files that a URL names. Return None for any other backend."""
+    plugin, url, _ = _resolve_backend(where)
+    return plugin.instance(url, data_dir) if isinstance(plugin, BuiltinPlugin) else None
 
 
 def _resolve_backend(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:

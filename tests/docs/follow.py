@@ -1,4 +1,4 @@
-"""Follows the guide to a packed store step by step, in a new directory and virtual environment.
+"""Follows the guide to a log store step by step, in a new directory and virtual environment.
 
 mosaik is installed from this clone, and everything else from the package index.
 """
@@ -12,13 +12,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from shutil import rmtree
 
-from tests.docs.pages import PACKED_PAGE, commands, files
+from tests.docs.pages import STORE_PAGE, commands, python_blocks
 
 __all__ = ["follow"]
 
 
 def follow(directory: Path) -> Mapping[str, int]:
-    """Run the guide's first commands, write its files, and run the remaining commands.
+    """Save the guide's store, and run the guide's commands on it.
 
     Raises:
         CalledProcessError: A command failed, possibly because no package index is reachable.
@@ -26,21 +26,14 @@ def follow(directory: Path) -> Mapping[str, int]:
     """
     rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    first, *later = commands(PACKED_PAGE)
-    package = directory / "mosaik-storage-file"
+    (directory / "journal.py").write_text(python_blocks(STORE_PAGE)[0])
+    ((*install, check),) = commands(STORE_PAGE)
     card = directory / "card.json"
-    _run(directory, first)
-    for name, text in files(PACKED_PAGE).items():
-        (package / name).write_text(text)
-    check = next(
-        line for block in later for line in block if line.startswith("mosaik storage check")
-    )
-    activate = [f"cd {package.name}", ". .venv/bin/activate"]
-    _run(directory, [*activate, *(line for block in later for line in block)])
-    _run(directory, [*activate, f"{check} --json > {card}"])
+    activate = ["python3 -m venv .venv", ". .venv/bin/activate"]
+    _run(directory, [*activate, *install, f"{check} --json > {card}"])
     verdicts = json.loads(card.read_text())["verdicts"]
     assert set(verdicts.values()) == {"verified"}, verdicts
-    return {"commands": sum(map(len, commands(PACKED_PAGE))), "marks": len(verdicts)}
+    return {"commands": len(install) + 1, "marks": len(verdicts)}
 
 
 def _run(directory: Path, lines: list[str]) -> None:

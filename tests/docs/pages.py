@@ -12,10 +12,10 @@ from typing import Final
 
 __all__ = [
     "DOCS",
-    "PACKED_PAGE",
     "PAGES",
     "README",
     "ROOT",
+    "STORE_PAGE",
     "commands",
     "files",
     "is_file_block",
@@ -27,7 +27,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 README: Final = ROOT / "README.md"
 DOCS: Final = ROOT / "docs"
 PAGES: Final = [README, ROOT / "CONTRIBUTING.md", *sorted(DOCS.rglob("*.md"))]
-PACKED_PAGE: Final = DOCS / "how-to" / "write-a-packed-store.md"
+STORE_PAGE: Final = DOCS / "how-to" / "write-a-store.md"
 
 _CAPTION: Final = r"^\*\*`([^`]+)`\*\*(?:, continued)?$"
 _FILE: Final = re.compile(_CAPTION + r"\n\n```\w+\n(.*?)\n```$", re.MULTILINE | re.DOTALL)

@@ -18,7 +18,9 @@ from mosaik.services.backup.bucket.names import CONTINUOUS_FORMAT
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.services.server import wire as clients
 from mosaik.services.server.operator_protocol import OPERATOR_PROTOCOL
+from mosaik.storage.adapter import packing
 from mosaik.storage.backends.sql_tables.schema import REVISIONS
+from mosaik.storage.backends.sqlite.database import REVISION as SQLITE_REVISION
 from mosaik.storage.backup import format as backup
 from mosaik.storage.data_dir import manifest
 from mosaik.storage.framework.format import metadata, watermark
@@ -52,7 +54,9 @@ def test_page_has_the_number_of_each_stored_format() -> None:
         "Log": hard_state.LOG_FORMAT,
         "Single entry": entry.SEAL_VERSION,
         "Run of entries": run.RUN_VERSION,
-        "SQL schema": REVISIONS[-1],
+        "Packed store": packing._FORMAT,
+        "SQLite schema": SQLITE_REVISION,
+        "Server schema": REVISIONS[-1],
         "Watermark": watermark.FORMAT,
         "Manifest": manifest.FORMAT,
         "Snapshot file": snapshot.VERSION,

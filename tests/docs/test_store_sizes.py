@@ -14,7 +14,8 @@ from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.machine_spec import MAX_SPEC_BYTES
 from mosaik.replica.log import repair_fetch
 from mosaik.storage import Batch, open_storage
-from mosaik.storage.adapter import engine
+from mosaik.storage.adapter import packing, search, single_entries, state_record
+from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.framework.format import metadata, segments
 from mosaik.storage.writer import MAX_TRANSACTION
 from mosaik.testing.storage.builders import make_entries
@@ -23,7 +24,7 @@ from tests.storage.adapter.stores import DictStore
 from tests.storage.support import PEER, identity
 from tests.support.members import Members
 
-UNITS: Final = {"KiB": 1 << 10, "MiB": 1 << 20, "bytes": 1, "entries": 1, "indexes": 1}
+UNITS: Final = {"KiB": 1 << 10, "MiB": 1 << 20, "bytes": 1, "entries": 1, "indexes": 1, "logs": 1}
 USUAL_STATE: Final = 4 << 10
 
 
@@ -37,18 +38,30 @@ class Measured(DictStore):
         super().write(batch)
 
 
-def test_contract_shows_the_sizes_of_the_code() -> None:
+def sizes_in(heading: str) -> list[int]:
     page = (DOCS / "reference" / "custom-stores.md").read_text("utf-8")
-    section = page.partition("### Sizes")[2].partition("\n#")[0]
+    section = page.partition(f"### {heading}")[2].partition("\n#")[0]
     found = re.findall(rf"(\d[\d,]*) ({'|'.join(UNITS)})", section)
+    return [int(number.replace(",", "")) * UNITS[unit] for number, unit in found]
+
+
+def test_contract_of_a_packed_store_shows_the_sizes_of_the_code() -> None:
+    assert sizes_in("Packed stores") == [
+        *(SEGMENT_SIZE, OVERHEAD),
+        search._READ_BYTES,
+        packing.MAX_GROUPS,
+    ]
+
+
+def test_contract_shows_the_sizes_of_the_code() -> None:
     defaults = {each.name: each.default for each in msgspec.structs.fields(Parameters)}
     window = ConsensusConfig().parameters(b"", volatile=False).window_bytes
     batch = max(defaults["write_bytes"], MAX_TRANSACTION)
-    assert [int(number.replace(",", "")) * UNITS[unit] for number, unit in found] == [
+    assert sizes_in("Sizes") == [
         *(MAX_ENTRY_SIZE, OVERHEAD),
-        *(USUAL_STATE, MAX_SPEC_BYTES, engine._codec._codec.limit, metadata._HEAD.size),
+        *(USUAL_STATE, MAX_SPEC_BYTES, state_record.state_codec._codec.limit, metadata._HEAD.size),
         *(batch, batch // HEADER_SIZE, 2 * MAX_ENTRY_SIZE),
-        engine._MAX_READ,
+        single_entries._MAX_READ,
         *(CATCH_UP_FACTOR * batch, CATCH_UP_FACTOR * window),
         max(segments._READ_SIZE, repair_fetch._MAX_RESPONSE_BYTES),
         repair._MAX_READ,

@@ -29,6 +29,10 @@ from mosaik.services.server import wire as clients
 from mosaik.services.server.lanes import Lanes
 from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.state_machine.protocol.events import Item
+from mosaik.storage import Change
+from mosaik.storage.adapter.packing import PackedLogs
+from mosaik.storage.adapter.state_record import State
+from mosaik.storage.framework.format.metadata import STORE_KEY
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Ticket
 from mosaik.transport.badges import Badges
@@ -153,6 +157,20 @@ def _entries() -> _Samples:
     yield "effects", with_effects(b"effects", wrap(keyed, b"payload"))
 
 
+def _packed_store() -> _Samples:
+    """The records of the store and of its first log are in the state record. The next is an entry."""
+    changes = [
+        Change(log=STORE_KEY, meta=b"store"),
+        Change(log=b"a" * 32, segments=[(7, b"segment")], meta=b"first"),
+        Change(log=b"b" * 32, segments=[((1 << 50) + 9, bytes(1 << 20))], meta=b"second"),
+    ]
+    batch, _, _ = PackedLogs.load(Mock(), "", None).plan(changes, State("name", 2, 3))
+    values = dict(batch.entries)
+    yield "packed store's state record", batch.state
+    yield "packed store's indexes", b"".join(index.to_bytes(8) for index in values)
+    yield "packed store's log record", values[max(values)]
+
+
 def _backup_names() -> Iterator[str]:
     for key, is_base in (("", True), ("c" * 16, False)):
         stored = BackupObject(Chain("a" * 16, "f" * 16, "b" * 16, key), 1, 2, 3, 4, 5, 6, is_base)
@@ -163,7 +181,8 @@ def list_frames() -> list[str]:
     """Return the labels in the library's source, and the samples."""
 
     async def in_loop() -> list[str]:
-        parts = (_transport(), _discovery(), _bonds(), _clients(), _streams(), _entries())
+        parts = [_transport(), _discovery(), _bonds(), _clients(), _streams(), _entries()]
+        parts.append(_packed_store())
         return [f"{name}: {data.hex()}" for part in parts for name, data in part]
 
     source = "".join(Path(str(module.__file__)).read_text() for module in library_modules())

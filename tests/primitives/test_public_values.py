@@ -32,7 +32,7 @@ from mosaik.groups import AppliedRange
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
-from mosaik.storage import BackendSpec, StorageURL
+from mosaik.storage import StorageURL
 from mosaik.testing import StoredLog
 
 #: Packages that applications do not use.
@@ -61,7 +61,6 @@ SAMPLES: dict[Any, Any] = {
         Applied(5, ["result"]),
         AppliedRange(5, 6, [1, 2]),
         ConsensusConfig(heartbeat_interval=0.25, bootstrap_expect=3).deprioritize_leadership(),
-        BackendSpec(scheme="file", drivers=("driver",)),
         DiscoveryConfig(),
         Table[tuple[str, int], list[int]]({("b", 1): [2], ("a", 2): [1]}),
         Put("key", b"value", ttl=3),

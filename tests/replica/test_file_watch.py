@@ -218,7 +218,7 @@ def test_rescue_installs_copy_although_the_driver_fails_to_close(tmp_path: Path)
         store.shared.guard_files()
         (tmp_path / "sqlite.db").unlink()
         engine = store.shared.catalog.engine
-        resources = vars(engine)["store"]._SqliteLogStore__resources
+        resources = vars(engine)["_database"]._resources
         resources.callback(fail(RuntimeError("a step of closing")))
     with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
         assert store.log(identity()).last_id.index == 1

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.storage.backends.sqlite.store import SqliteLogStore
+from mosaik.storage.backends.sqlite.database import SqliteDatabase
 from mosaik.storage.backup import file as backup_file
 from mosaik.storage.snapshots import file, stalls
 from tests.replica.snapshots.sole_voter import ONE, FlakyStore, Gate, Probe, running
@@ -17,7 +17,7 @@ from tests.replica.snapshots.sole_voter import ONE, FlakyStore, Gate, Probe, run
 @pytest.mark.parametrize(
     ("owner", "name"),
     [
-        (SqliteLogStore, "backend_sync"),
+        (SqliteDatabase, "sync"),
         pytest.param(file, "rename_synced", id=f"{file.__name__}-_publish"),
         (backup_file, "_publish"),
     ],

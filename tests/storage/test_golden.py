@@ -19,6 +19,7 @@ from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
 from mosaik.storage import Storage, Store, list_backends, open_storage
+from mosaik.storage.framework.conversion import convert_store
 from mosaik.storage.framework.format import metadata
 from tests.golden import unpack
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
@@ -59,8 +60,11 @@ def assert_expected_contents(
     golden: Path, where: str | Storage[Any], data_dir: Path | None = None
 ) -> None:
     expected = msgspec.json.decode((golden / "expected.json").read_bytes(), type=list[Expected])
-    for _ in range(2):  # First as committed, then as this version has left it.
+    # As committed, as this version has left it, right after its conversion, and opened again.
+    for converts in (False, False, True, False):
         with closing(open_storage(where, peer=PEER, data_dir=data_dir)) as store:
+            if converts:
+                convert_store(store.shared)
             identities = sorted(store.logs(), key=lambda each: each.group)
             found = [read_all(store.log(identity), identity) for identity in identities]
             for identity in identities:
@@ -73,6 +77,12 @@ def assert_expected_contents(
                 hard_state = msgspec.structs.replace(each.hard_state, store=store_id)
                 expected[index] = msgspec.structs.replace(each, hard_state=hard_state)
         assert found == expected
+
+
+def assert_converted(where: str | Storage[Any], data_dir: Path | None = None) -> None:
+    with closing(open_storage(where, peer=PEER, data_dir=data_dir)) as store:
+        assert store.shared.converter is not None
+        assert not store.shared.converter.needs_conversion()
 
 
 @contextmanager
@@ -92,6 +102,7 @@ def test_golden_store_opens_with_expected_contents(
         pytest.skip(problem)
     shutil.copytree(golden, tmp_path, dirs_exist_ok=True)
     assert_expected_contents(golden, backend, tmp_path)
+    assert_converted(backend, tmp_path)
 
 
 @pytest.mark.parametrize("release", [CURRENT.with_name("release-0.13")], ids=["0.13"])
@@ -103,7 +114,9 @@ def test_golden_store_in_the_plain_layout_opens_with_expected_contents(
         pytest.skip(problem)
     monkeypatch.chdir(tmp_path)
     unpack("plain-layout-0.13")
-    assert_expected_contents(golden, plain_layout.CLASSES[name](str(tmp_path / golden.name / name)))
+    store = plain_layout.CLASSES[name](str(tmp_path / golden.name / name))
+    assert_expected_contents(golden, store)
+    assert_converted(store)
 
 
 @pytest.mark.slow

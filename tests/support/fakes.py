@@ -245,10 +245,10 @@ class FakeStore(Store):
 
     def back_up(self) -> Callable[[], None]:
         """Return a function that takes the store back to its present contents."""
-        saved = copy.deepcopy(vars(self._hooked.memory.store))
+        saved = copy.deepcopy(vars(self._hooked.memory))
 
         def restore() -> None:
-            vars(self._hooked.memory.store).update(saved)
+            vars(self._hooked.memory).update(saved)
             self._hooked._slots.clear()
 
         return restore

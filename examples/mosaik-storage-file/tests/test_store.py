@@ -10,20 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from mosaik_storage_file import FileLogStore, FileOptions
+from mosaik_storage_file import FileLogStore
 
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch
-from mosaik.storage import Change, Location, Size
+from mosaik.storage import Batch
 
-LOG, OTHER = b"a" * 32, b"b" * 32
-ALWAYS = FileOptions(compact_at=1, compact_above=Size(0))
 Open = Callable[..., FileLogStore]
-
-
-def connect(path: Path, options: FileOptions) -> FileLogStore:
-    store = FileLogStore(path)
-    store.backend_open(Location(url=store.url, path=path), options)
-    return store
 
 
 @pytest.fixture
@@ -35,53 +27,42 @@ def path(tmp_path: Path) -> Path:
 def open_(path: Path) -> Iterator[Open]:
     opened: list[FileLogStore] = []
 
-    def opener(options: FileOptions | None = None) -> FileLogStore:
-        store = connect(path, options or FileOptions())
-        store.backend_sync()
+    def opener(at: Path = path, **options: Any) -> FileLogStore:
+        store = FileLogStore(at, **options)
+        store.open()
         opened.append(store)
         return store
 
     yield opener
     for store in opened:
-        store.backend_close()
+        store.close()
 
 
-def put(store: FileLogStore, first: int, blob: bytes, **more: Any) -> None:
-    store.backend_commit([Change(log=LOG, segments=[(first, blob)], **more)])
+def put(store: FileLogStore, index: int, data: bytes) -> None:
+    store.write(Batch(entries=[(index, data)], state=b"state"))
 
 
 def stored(store: FileLogStore) -> list[tuple[int, bytes]]:
-    return store.backend_segments(LOG, 0, 1 << 62, 1 << 62)
+    return store.read(0, 1 << 62)
 
 
-def test_committed_changes_survive_reopening(open_: Open) -> None:
+def test_batches_survive_reopening(open_: Open) -> None:
     store = open_()
-    put(store, 1, b"one", meta=b"meta")
-    put(store, 5, b"five")
-    put(store, 9, b"nine", delete_from=5, delete_below=1)
-    store.backend_commit([Change(log=OTHER, meta=b"x"), Change(log=LOG, delete_below=1)])
-    store.backend_close()
+    assert store.state() is None
+    store.write(Batch(entries=[(1, b"one"), (5, b"five"), (9, b"nine")], state=b"first"))
+    store.write(Batch(delete=[(5, 9)], entries=[(9, b"other")], state=b"second"))
+    store.close()
     store = open_()
-    assert stored(store) == [(1, b"one"), (9, b"nine")]
-    assert store.backend_last_segment(LOG) == (9, b"nine")
-    assert (store.backend_meta(LOG), sorted(store.backend_logs())) == (b"meta", [LOG, OTHER])
-    store.backend_commit([Change(log=LOG, drop=True, meta=b"")])
-    assert (stored(store), store.backend_last_segment(LOG), store.backend_meta(LOG)) == (
-        [],
-        None,
-        None,
-    )
-    assert store.backend_logs() == [OTHER]
+    assert (stored(store), store.state()) == ([(1, b"one"), (9, b"other")], b"second")
 
 
-def test_segments_start_with_the_one_that_may_hold_the_first_index(open_: Open) -> None:
+def test_repeated_state_record_is_stored_once(open_: Open, path: Path) -> None:
     store = open_()
-    for first in (10, 20, 30):
-        put(store, first, b"0123456789")
-    assert [first for first, _ in store.backend_segments(LOG, 25, 25, 100)] == [20]
-    assert [first for first, _ in store.backend_segments(LOG, 5, 20, 100)] == [10, 20]
-    assert [first for first, _ in store.backend_segments(LOG, 10, 99, 15)] == [10, 20]
-    assert [first for first, _ in store.backend_segments(LOG, 99, 99, 0)] == [30]
+    for index in range(3):
+        put(store, index, b"x")
+    store.close()
+    assert path.read_bytes().count(b"state") == 1
+    assert open_().state() == b"state"
 
 
 @pytest.mark.parametrize("cut", [1, 10, 24, 30])
@@ -91,12 +72,12 @@ def test_open_drops_torn_last_frame(open_: Open, path: Path, cut: int) -> None:
     whole = path.read_bytes()
     put(store, 2, b"two")
     torn = path.read_bytes()[:-cut]
-    store.backend_close()
+    store.close()
     path.write_bytes(torn)
     store = open_()
     assert stored(store) == [(1, b"one")]
     put(store, 2, b"other")
-    store.backend_close()
+    store.close()
     assert path.read_bytes().startswith(whole)
     assert stored(open_()) == [(1, b"one"), (2, b"other")]
 
@@ -105,10 +86,10 @@ def test_torn_last_frame_stays_in_the_file_until_the_next_write(open_: Open, pat
     store = open_()
     put(store, 1, b"one")
     put(store, 2, b"two")
-    store.backend_close()
+    store.close()
     torn = path.read_bytes()[:-30]
     path.write_bytes(torn)
-    connect(path, FileOptions()).backend_close()
+    open_().close()
     assert path.read_bytes() == torn
 
 
@@ -116,7 +97,7 @@ def test_open_refuses_any_flipped_bit_before_the_last_frame(open_: Open, path: P
     store = open_()
     put(store, 1, b"one")
     put(store, 2, b"two")
-    store.backend_close()
+    store.close()
     content = path.read_bytes()
     last = content.rindex(content[24:32])  # the marker of the frame that close() wrote
     for at in range(last):
@@ -127,44 +108,41 @@ def test_open_refuses_any_flipped_bit_before_the_last_frame(open_: Open, path: P
             open_()  # the first attempt did not hide the corruption
 
 
-def test_frames_inside_a_segment_are_not_taken_for_real_ones(
+def test_frames_inside_an_entry_are_not_taken_for_real_ones(
     open_: Open, path: Path, tmp_path: Path
 ) -> None:
     """A torn frame that contains the whole file of another store is still just torn."""
-    other = connect(tmp_path / "other.log", FileOptions())
+    other = open_(tmp_path / "other.log")
     for first in range(9):
         put(other, first, b"x")
-    other.backend_close()
+    other.close()
     store = open_()
     put(store, 1, b"one")
     put(store, 2, (tmp_path / "other.log").read_bytes())
     torn = path.read_bytes()[:-1]
-    store.backend_close()
+    store.close()
     path.write_bytes(torn)
     assert stored(open_()) == [(1, b"one")]
 
 
 def test_open_refuses_newer_format(open_: Open, path: Path) -> None:
-    open_().backend_close()
-    path.write_bytes(path.read_bytes().replace(b"mosaikf1", b"mosaikf2"))
-    with pytest.raises(StorageMismatch, match="mosaikf2"):
+    open_().close()
+    path.write_bytes(path.read_bytes().replace(b"mosaikf2", b"mosaikf3"))
+    with pytest.raises(StorageMismatch, match="mosaikf3"):
         open_()
 
 
 def test_compaction_bounds_the_file_size_and_keeps_live_data(open_: Open, path: Path) -> None:
-    store = open_(FileOptions(compact_above=Size(10_000)))
-    store.backend_commit(
-        [Change(log=OTHER, meta=b"other", segments=[(n, b"y") for n in range(40)])]
-    )
-    for first in range(200):
-        put(store, first, b"x" * 1000, delete_below=first - 1, meta=b"m%d" % first)
+    store = open_(compact_above=10_000)
+    kept = [(index, b"y") for index in range(1000, 1040)]
+    store.write(Batch(entries=kept, state=b"state"))
+    for index in range(1, 200):
+        entries = [(index, b"x" * 1000)]
+        store.write(Batch(delete=[(0, index - 1)], entries=entries, state=b"%d" % index))
     assert path.stat().st_size < 13_000
-    assert [first for first, _ in stored(store)] == [198, 199]
-    store.backend_close()
+    store.close()
     store = open_()
-    assert [first for first, _ in stored(store)] == [198, 199]
-    assert store.backend_meta(LOG) == b"m199"
-    assert store.backend_segments(OTHER, 0, 99, 999) == [(n, b"y") for n in range(40)]
+    assert (stored(store), store.state()) == ([(199, b"x" * 1000), *kept], b"199")
 
 
 def test_commit_on_full_disk_has_no_effect(open_: Open, path: Path) -> None:
@@ -179,7 +157,7 @@ def test_commit_on_full_disk_has_no_effect(open_: Open, path: Path) -> None:
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     put(store, 3, b"x" * 1000)
-    store.backend_close()
+    store.close()
     assert [first for first, _ in stored(open_())] == [1, 2, 3]
 
 
@@ -187,7 +165,7 @@ def test_commit_on_full_disk_has_no_effect(open_: Open, path: Path) -> None:
 def test_failed_compaction_keeps_the_old_file(
     open_: Open, path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
-    store = open_(ALWAYS)
+    store = open_(compact_at=1, compact_above=0)
     put(store, 1, b"one")
 
     def fail(descriptor: int) -> None:
@@ -198,10 +176,10 @@ def test_failed_compaction_keeps_the_old_file(
         if error == errno.ENOSPC:
             put(store, 2, b"two")
         else:
-            # the framework would poison the store
+            # mosaik would open the store again
             with pytest.raises(OSError, match="Input/output"):
                 put(store, 2, b"two")
     assert not path.with_name("store.log.new").exists()
-    store.backend_close()
+    store.close()
     assert stored(open_())[:1] == [(1, b"one")]
     assert len(stored(open_())) == (2 if error == errno.ENOSPC else 1)

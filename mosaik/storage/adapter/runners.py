@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import Context, copy_context
 from queue import SimpleQueue
 from threading import Thread
 from typing import Any, Final, NamedTuple
@@ -33,21 +34,22 @@ class BlockingRunner:
     """The thread of a `Storage`."""
 
     def __init__(self, name: str) -> None:
-        self._calls: SimpleQueue[Call | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Call, Context] | None] = SimpleQueue()
         self._thread = Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def submit(self, call: Call) -> None:
-        self._calls.put(call)
+        self._calls.put((call, copy_context()))  # An event loop passes the context on, too.
 
     def stop(self) -> None:
         self._calls.put(None)
         self._thread.join()
 
     def _run(self) -> None:
-        while (call := self._calls.get()) is not None:
+        while (item := self._calls.get()) is not None:
+            call, context = item
             try:
-                call.result.set_result(call.consume(call.method()))
+                call.result.set_result(call.consume(context.run(call.method)))
             except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
                 call.result.set_exception(error)
 

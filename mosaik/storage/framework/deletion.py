@@ -57,7 +57,8 @@ def deleting_files(files: StoreFiles) -> Generator[Deletion]:
 
     try:
         own = [sidecars.watermark, sidecars.watermark.with_suffix(".sync-failure")]
-        doomed = [path for path in dict.fromkeys([*own, *files.contents()]) if exists(path)]
+        found = dict.fromkeys([*own, sidecars.waste_mark, *files.contents(), files.own_lock])
+        doomed = [path for path in found if exists(path) and path != sidecars.lock]
         yield Deletion(files.url, run, [*doomed, sidecars.lock], sidecars.watermark not in doomed)
     finally:
         lock.release()

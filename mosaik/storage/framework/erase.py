@@ -32,5 +32,5 @@ def erase_free_space(store: EngineStore) -> bool:
     if store.rewriter is None:
         return False
     with store.exclusive():
-        store.rewrite(store.rewriter)
+        store.change_files(store.rewriter.rewrite)
     return True

@@ -56,6 +56,7 @@ from mosaik.storage.engine import (
     INTERRUPTS,
     Bounded,
     Change,
+    Converts,
     Decoders,
     Engine,
     Fences,
@@ -133,6 +134,9 @@ class EngineStore:
         self._on_release = released
         self._guard = guard
         self.rewriter: Final = engine if isinstance(engine, Rewrites) else None
+        self.converter: Final = engine if isinstance(engine, Converts) else None
+        #: It was poisoned by work that must not stop a group, so each that is starting opens it again.
+        self.must_reopen = False
         self.bounded: Final = engine if isinstance(engine, Bounded) else None
         self._sized: Final = engine if isinstance(engine, HasSize) else None
         #: A recent result of `size`, which a running node keeps here for its status.
@@ -805,11 +809,11 @@ class EngineStore:
         if guard is not None:
             guard.on_commit(changes)
 
-    def rewrite(self, engine: Rewrites) -> None:
-        """Have the engine rewrite its files. It fails as `transact` does."""
+    def change_files(self, work: Callable[[], object]) -> None:
+        """Have the engine rewrite or convert its files. It fails as `transact` does."""
         try:
             with self._guard.replacing_files() if self._guard else nullcontext():
-                engine.rewrite()
+                work()
         except StorageFull:
             raise
         except BaseException as error:  # The engine may be closed, or a sync may have failed.

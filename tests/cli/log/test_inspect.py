@@ -13,7 +13,7 @@ from mosaik.cli.output import format_fields, printable
 from mosaik.storage import open_storage
 from mosaik.storage.framework.open import StoreLock
 from tests.admin.logs import CLUSTER_ID, IDENTITY, ME
-from tests.cli.stores import lose_last_segment, make_store, run_json
+from tests.cli.stores import cut_metadata, lose_last_segment, make_store, run_json
 from tests.platforms import needs_posix
 from tests.storage.stores import place_of
 from tests.storage.support import PEER, identity
@@ -105,15 +105,10 @@ def test_output_never_contains_password(command: str, tmp_path: Path, capsys: Ca
 
 
 def test_corrupt_metadata_does_not_hide_other_logs(tmp_path: Path, capsys: Capsys) -> None:
-    import sqlite3
-
     url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other"))
-    with closing(sqlite3.connect(place_of("sqlite", tmp_path))) as connection, connection:
-        connection.execute(
-            "UPDATE mosaik_meta SET record = x'00' WHERE log = ?", [identity("other").group]
-        )
+    cut_metadata(place_of("sqlite", tmp_path), identity("other").group, 1)
     logs = {log["group"]: log for log in run_json(capsys, "log", "inspect", url, status=1)["logs"]}
     assert "cut short" in logs[identity("other").group.hex()]["corruption"]
     assert logs[IDENTITY.group.hex()]["entries"] == 1000

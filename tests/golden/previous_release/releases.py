@@ -29,6 +29,8 @@ class Release(NamedTuple):
     backends: dict[str, str]
     #: The versions of the bond protocol that it speaks.
     protocols: VersionRange
+    #: It opens a store of the other releases only after `mosaik storage downgrade`.
+    is_previous: bool = False
 
     def assert_runs_in(self, process: Any) -> None:
         """Compare it with the result of `describe_process`."""
@@ -68,7 +70,10 @@ def prepare_releases(directory: Path) -> Releases:
     """Put the releases other than the working tree below a directory."""
     source = install(directory, PREVIOUS)
     old = Release(
-        source, _backends_of(git("show", f"{PREVIOUS}:pyproject.toml")), _PREVIOUS_PROTOCOLS
+        source,
+        _backends_of(git("show", f"{PREVIOUS}:pyproject.toml")),
+        _PREVIOUS_PROTOCOLS,
+        is_previous=True,
     )
     new = Release(ROOT, _backends_of((ROOT / "pyproject.toml").read_text()), SUPPORTED)
     newest = SUPPORTED.highest

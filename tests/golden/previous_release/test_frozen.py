@@ -1,5 +1,6 @@
 """What the previous release has recorded stays as it is, even if ``make golden`` is run."""
 
+import re
 from typing import Any, cast
 
 import msgspec
@@ -22,6 +23,8 @@ APPENDED: dict[type[msgspec.Struct], list[str]] = {
     SnapshotChunk: [", sent_at=None"],
     Welcome: [", is_behind=False"],
 }
+#: The classes that have been renamed since. Their bytes do not contain the name.
+RENAMED = {"_Log": "LogRecord", "_State": "State", "_ConditionalState": "ConditionalState"}
 
 
 def begins_with(new: Any, old: Any) -> bool:
@@ -52,7 +55,10 @@ def is_extended(sample: str) -> bool:
 @pytest.mark.parametrize("name", ["messages.txt", "frames.txt", "fields.txt"])
 def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: str) -> None:
     require_previous()
-    previous = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}").splitlines()
+    listing = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}")
+    for old, new in RENAMED.items():
+        listing = re.sub(rf"(?m)^([0-9a-f]+ ){old}\(|(?<=logs=\[){old}\(", rf"\1{new}(", listing)
+    previous = listing.splitlines()
     current = {*(RECORDED / name).read_text("utf-8").splitlines()}
     lost = [line for line in previous if line not in current and not line.startswith("# ")]
     assert [line for line in lost if not is_extended(line)] == []

@@ -231,7 +231,7 @@ async def test_group_ends_when_entry_is_corrupt_at_every_opening(
     opened: list[CorruptEntry | None] = []
 
     async def open_log(*arguments: object) -> None:
-        opened.append(cast("CorruptEntry | None", arguments[-1]))
+        opened.append(cast("CorruptEntry | None", arguments[5]))
         raise CorruptEntry(5, "the disk loses every write")
 
     async def fetch_and_repair(*_: object) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,8 +12,7 @@ import pytest
 from mosaik import Digest
 from mosaik.errors import StorageFull
 from mosaik.machines import ApplyContext, Counter, StateMachine
-from mosaik.storage import Change
-from mosaik.storage.backends.free_space import segment_bytes
+from mosaik.storage import Batch
 from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from tests.replica.snapshots.sole_voter import files, pruned_index, running
 from tests.support.fakes import fast
@@ -101,16 +100,16 @@ async def test_recorded_snapshot_is_used_before_new_one_is_taken(tmp_path: Path)
 async def test_node_that_cannot_free_space_goes_offline(
     tmp_path: Path, enabled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    commit, used = SqliteLogStore.backend_commit, 0
+    commit, used = SqliteLogStore.write, 0
 
-    def commit_until_full(engine: SqliteLogStore, changes: Sequence[Change]) -> None:
+    def commit_until_full(engine: SqliteLogStore, batch: Batch) -> None:
         nonlocal used
-        used += segment_bytes(changes)
+        used += sum(len(data) for _, data in batch.entries)
         if used > 1 << 20:
             raise StorageFull("the disk is full")
-        commit(engine, changes)
+        commit(engine, batch)
 
-    monkeypatch.setattr(SqliteLogStore, "backend_commit", commit_until_full)
+    monkeypatch.setattr(SqliteLogStore, "write", commit_until_full)
     url = f"sqlite:///{tmp_path}/log.db" if enabled else small_map(tmp_path)
     async with running(tmp_path, Tally(), url, enabled=enabled) as group:
         adding = asyncio.create_task(add(group, 240))

@@ -1,4 +1,4 @@
-"""The built-in store classes, for the tests of both layouts."""
+"""The built-in store classes, and a log to fill them with."""
 
 from __future__ import annotations
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from examples.journal import Journal
 from mosaik.errors import StorageLocked
-from mosaik.storage import Batch, LmdbLogStore
+from mosaik.storage import Batch, LmdbLogStore, Storage
 
 
 class DictStore:
@@ -97,7 +98,52 @@ class CountingLmdb(LmdbLogStore):
 
 
 class AdaptedLmdb(CountingLmdb):
-    """Overrides a read, so that mosaik uses all its `Storage` methods."""
+    """Overrides a read, so that mosaik treats it like a wrapper."""
 
     def state(self) -> bytes | None:
         return super().state()
+
+
+class Wrapper(Storage):
+    """Forwards the five calls, and nothing else."""
+
+    def __init__(self, inner: Storage[Any]) -> None:
+        self.inner = inner
+        self.durable = inner.durable
+
+    def open(self) -> None:
+        self._call("open")
+
+    def state(self) -> bytes | None:
+        found: bytes | None = self._call("state")
+        return found
+
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        return [*self._call("read", first, last)]
+
+    def write(self, batch: Batch) -> None:
+        self._call("write", batch)
+
+    def close(self) -> None:
+        self._call("close")
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        return getattr(self.inner, method)(*arguments)
+
+
+class Recorder(Wrapper):
+    """Also records the calls. It is as fast as the built-in store within it."""
+
+    packed = True
+    any_thread = True
+
+    def __init__(self, inner: Storage[Any]) -> None:
+        super().__init__(inner)
+        self.calls: list[str] = []
+        self.batches: list[Batch] = []
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        self.calls.append(method)
+        if method == "write":
+            self.batches += arguments
+        return super()._call(method, *arguments)

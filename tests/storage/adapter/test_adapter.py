@@ -39,7 +39,8 @@ from mosaik.storage import (
     open_existing,
     open_storage,
 )
-from mosaik.storage.adapter import engine as adapter
+from mosaik.storage.adapter import single_entries
+from mosaik.storage.adapter.state_record import WINDOW
 from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
 from tests.platforms import needs_posix
@@ -392,7 +393,7 @@ def test_store_holds_exactly_the_live_entries_under_their_log_indexes() -> None:
         assert store.entries == {each.index: each.sealed for each in entries(20)[5:15]}
         log.reset_to(LogId(1, 1 << 60, 0))
         log.append(entries(1, log.last_id, time_ms=0))
-        assert [0 <= index < adapter.WINDOW for index in store.entries] == [True]
+        assert [0 <= index < WINDOW for index in store.entries] == [True]
         log.delete()
     assert store.entries == {}
 
@@ -459,7 +460,7 @@ def test_missing_or_stale_record_of_a_log_is_refused(lost: bool) -> None:
 
 
 def test_log_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(adapter, "MAX_GROUPS", 2)
+    monkeypatch.setattr(single_entries, "MAX_GROUPS", 2)
     with opened(DictStore()) as store:
         first, _ = store.log(identity("a")), store.log(identity("b"))
         with pytest.raises(StorageFull, match="at most 2 logs"):

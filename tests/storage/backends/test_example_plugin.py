@@ -90,7 +90,7 @@ async def test_group_on_example_backend_keeps_its_log_across_restarts(
         assert await group.query(Counter.Value()) == start * 10
         await group.execute_many([Counter.Increment(1)] * 10)
         await member.stop()
-    assert tmp_path.joinpath("file.log").exists()
+    assert tmp_path.joinpath("file").exists()
 
 
 @pytest.mark.slow
@@ -116,5 +116,5 @@ def test_example_package_depends_only_on_mosaik(installed: Path) -> None:
         line for line in metadata.read_text().splitlines() if line.startswith("Requires-Dist")
     ]
     assert [line for line in required if "extra ==" not in line] == [
-        "Requires-Dist: mosaik-raft>=0.14.0"
+        "Requires-Dist: mosaik-raft>=0.15.0.dev0"
     ]

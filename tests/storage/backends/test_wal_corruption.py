@@ -237,6 +237,12 @@ def test_sqlite_wal_with_corrupt_header_is_refused_and_preserved(
     assert log.read_bytes() == corrupted
 
 
+def with_uncommitted_frames(wal: bytes) -> bytes:
+    """Append two frames that have the salts of an SQLite WAL, but no commit mark."""
+    last = wal[-(24 + 8192) :]
+    return wal + 2 * (last[:4] + bytes(4) + last[8:])
+
+
 def test_saved_sqlite_wal_is_discarded_if_dropped_frames_were_uncommitted(
     killed: Path, tmp_path: Path
 ) -> None:
@@ -244,7 +250,7 @@ def test_saved_sqlite_wal_is_discarded_if_dropped_frames_were_uncommitted(
         pytest.skip("RocksDB treats repeated intact records as corruption")
     log = copy_wal(killed, tmp_path)
     intact = log.read_bytes()
-    log.write_bytes(intact + intact[-(24 + 8192) * 3 : -(24 + 8192)])
+    log.write_bytes(with_uncommitted_frames(intact))
     with closing(open_storage(url_of(killed.name, tmp_path), peer=PEER)) as store:
         assert store.log(identity()).last_id.index == COUNT
         assert not list(tmp_path.glob("*.damaged*"))
@@ -258,7 +264,7 @@ def test_reappearing_saved_sqlite_wal_does_not_replace_newer_writes(
         pytest.skip("tests SQLite's saved copy")
     log, url = copy_wal(killed, tmp_path), url_of("sqlite", tmp_path)
     intact = log.read_bytes()
-    torn = intact + intact[-(24 + 8192) * 3 : -(24 + 8192)]
+    torn = with_uncommitted_frames(intact)
     log.write_bytes(torn)
     with closing(open_storage(url, peer=PEER)) as store:
         group_log = store.log(identity())

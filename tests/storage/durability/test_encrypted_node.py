@@ -30,6 +30,7 @@ from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.encryption import using_keys
 from mosaik.storage import Batch, open_storage
+from mosaik.storage.adapter.state_record import RECORDS_START
 from mosaik.storage.backup.checked import check_backup
 from tests.storage.snapshots.s3_server import s3_url, serve_s3
 from tests.storage.stores import require
@@ -271,8 +272,9 @@ async def test_members_with_different_keys_share_snapshots_and_repairs(
     await third.stop()
     with closing(sqlite3.connect(three / "sqlite.db")) as database, database:
         database.execute(
-            "UPDATE mosaik_rows SET entries = substr(entries, 1, 50) "
-            "WHERE first = (SELECT max(first) FROM mosaik_rows)"
+            "UPDATE mosaik_entries SET data = substr(data, 1, 50) "
+            "WHERE id = (SELECT max(id) FROM mosaik_entries WHERE id < ?)",
+            [RECORDS_START],
         )
     verify = "log", "verify", "sqlite", "--data-dir", three, key_option(tmp_path, NEW_KEY)
     await run(*verify, status=1)

@@ -1,4 +1,4 @@
-"""The tables of the SQL backends, the statements on them, and their creation and migration.
+"""The tables on a database server, the statements on them, and their creation and migration.
 
 A new database gets the current tables directly and is stamped with the current revision. Alembic
 takes longer to import than a node takes to start, so it is loaded only to migrate an older
@@ -34,7 +34,7 @@ from mosaik.errors import StorageMismatch, StorageUnavailable
 
 #: The maximum length of a store's name on a server, in characters.
 MAX_STORE_NAME: Final = 128
-#: All schema revisions, oldest first.
+#: All schema revisions of a server, oldest first.
 REVISIONS: Final = ("0003",)
 
 metadata: Final = MetaData()
@@ -50,19 +50,12 @@ _NAME: Final = String(MAX_STORE_NAME).with_variant(
 )
 _BYTES: Final = LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 
-# The segments. SQLite's integers end at 2^63-1, which the contract's limit on indexes respects. In
-# SQLite this is a rowid table with a separate index: WITHOUT ROWID would put whole rows into the
-# inner nodes of the tree, which costs more than the index when rows are large.
+# The segments.
 rows: Final = Table(
     "mosaik_rows",
     metadata,
     Column("log", _KEY, primary_key=True),
-    Column(
-        "first",
-        BigInteger().with_variant(Integer, "sqlite"),
-        primary_key=True,
-        autoincrement=False,
-    ),
+    Column("first", BigInteger, primary_key=True, autoincrement=False),
     Column("entries", _BYTES, nullable=False),
 )
 meta: Final = Table(
@@ -70,11 +63,10 @@ meta: Final = Table(
     metadata,
     Column("log", _KEY, primary_key=True),
     Column("record", _BYTES, nullable=False),
-    sqlite_with_rowid=False,
 )
 #: The stores in a server's database. Every open increments ``epoch`` and may write only while the
 #: epoch is unchanged. ``written`` has the epoch of the last write in its low 32 bits, and a count of
-#: writes above them. An SQLite file is one store and leaves this table empty.
+#: writes above them.
 stores: Final = Table(
     "mosaik_stores",
     metadata,
@@ -84,8 +76,18 @@ stores: Final = Table(
     Column("written", BigInteger, nullable=False, server_default="0"),
 )
 
+#: SQLite's tables, with which Alembic compares a database. `SqliteLogStore` creates them itself.
+sqlite_metadata: Final = MetaData()
+for _name in "mosaik_entries", "mosaik_state":
+    Table(
+        _name,
+        sqlite_metadata,
+        Column("id", Integer, primary_key=True, autoincrement=False),
+        Column("data", LargeBinary, nullable=False),
+    )
 
-# The statements that all SQL backends share. Their parameters are ``log_``, ``first_`` and ``last_``.
+
+# The statements that all servers share. Their parameters are ``log_``, ``first_`` and ``last_``.
 _log: Final[BindParameter[bytes]] = bindparam("log_")
 _first: Final[BindParameter[int]] = bindparam("first_")
 _last: Final[BindParameter[int]] = bindparam("last_")

@@ -13,6 +13,7 @@ import pytest
 
 from mosaik.errors import StorageError, StorageUnavailable
 from mosaik.storage import Change, open_storage, skip_mosaik_tables
+from mosaik.storage.backends.sqlite.database import REVISION as SQLITE_REVISION
 from tests.docs.pages import DOCS, files
 from tests.replica.snapshots.sole_voter import ONE, running
 from tests.storage.support import PEER, entries, identity
@@ -27,7 +28,6 @@ from alembic.migration import MigrationContext
 from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError
 
-from mosaik.storage.backends.sql_tables import schema
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 
 PAGE = DOCS / "how-to" / "share-a-database.md"
@@ -77,7 +77,7 @@ def alembic(url: str, name: str, *arguments: str, **options: Any) -> str:
 
 def test_alembic_upgrades_sqlite_file_and_reports_its_revision() -> None:
     alembic("sqlite:///raft.db", "upgrade", "head")
-    assert alembic("sqlite:///raft.db", "current") == f"{schema.REVISIONS[-1]} (head)\n"
+    assert alembic("sqlite:///raft.db", "current") == f"{SQLITE_REVISION} (head)\n"
 
 
 @pytest.mark.parametrize("url", ["", "postgres://u:s3cret%40@h/d", "postgres://u:s3cret@h/d?a=1"])

@@ -1,4 +1,4 @@
-"""A revision of the SQL schema that only a later mosaik would have."""
+"""A revision of the servers' schema that only a later mosaik would have."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import shutil
 from pathlib import Path
 
 import pytest
-
-from mosaik.storage.backends.sqlite import store as sqlite
 
 OLD, NEW = "0003", "0004"
 
@@ -27,14 +25,12 @@ def upgrade():
 '''
 
 
-def add_revision(scratch: Path, monkeypatch: pytest.MonkeyPatch, script: str = REVISION) -> None:
+def add_revision(scratch: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make this process a future mosaik with one more revision."""
     from mosaik.storage.backends.sql_tables import schema
 
     scripts = scratch / "migrations"
-    if not scripts.exists():
-        shutil.copytree(schema.migrations(), scripts)
-    (scripts / "versions" / f"{NEW}_later.py").write_text(script)
+    shutil.copytree(schema.migrations(), scripts, ignore=shutil.ignore_patterns("sqlite"))
+    (scripts / "versions" / f"{NEW}_later.py").write_text(REVISION)
     monkeypatch.setattr(schema, "REVISIONS", (OLD, NEW))
-    monkeypatch.setattr(sqlite, "_REVISION", NEW)
     monkeypatch.setattr(schema, "migrations", lambda: scripts)

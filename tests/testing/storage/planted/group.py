@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import Change, LogIdentity
-from mosaik.storage.backends.memory.store import InMemoryLogStore
+from mosaik.storage.adapter.engine import StorageEngine
 from mosaik.storage.framework import store as store_module
 from mosaik.storage.framework.state import LogSlot
 from mosaik.storage.framework.store import EngineStore
@@ -54,14 +54,12 @@ def empty_batch_is_rejected(original: Original, store: EngineStore, batches: Bat
     original(store, batches)
 
 
-@caught_by("GROUP-01", "it is missing", (InMemoryLogStore, "backend_commit"))
+@caught_by("GROUP-01", "it is missing", (StorageEngine, "commit"))
 def truncation_affects_all_logs(
-    original: Original, engine: InMemoryLogStore, changes: Sequence[Change]
+    original: Original, engine: StorageEngine, changes: Sequence[Change]
 ) -> None:
     cuts = [each.delete_from for each in changes if each.delete_from is not None]
-    original(
-        engine, [Change(log=log, delete_from=at) for log in engine.backend_logs() for at in cuts]
-    )
+    original(engine, [Change(log=log, delete_from=at) for log in engine.logs() for at in cuts])
     original(engine, changes)
 
 

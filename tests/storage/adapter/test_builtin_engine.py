@@ -1,4 +1,4 @@
-"""A `LogStore` that mosaik runs: objects, patches, and subclasses that override its methods."""
+"""A built-in store that mosaik runs: objects, patches, and subclasses that override its methods."""
 
 import errno
 import pickle
@@ -15,6 +15,7 @@ import pytest
 from mosaik.errors import (
     ConfigError,
     MosaikError,
+    StorageError,
     StorageFull,
     StorageMismatch,
     StoragePoisoned,
@@ -24,18 +25,15 @@ from mosaik.machines import Counter
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import (
-    BackendSpec,
     Batch,
     InMemoryLogStore,
-    Layout,
-    LogStore,
     SqliteLogStore,
-    StorageURL,
     open_existing,
     open_storage,
 )
-from mosaik.storage.adapter.engine import WINDOW
-from mosaik.storage.adapter.plugin import instance_url, plugin_of_class
+from mosaik.storage.adapter.plugin import instance_url
+from mosaik.storage.adapter.state_record import WINDOW
+from mosaik.storage.backends.sqlite.database import SqliteDatabase
 from mosaik.storage.protocol import METHODS
 from tests.storage.adapter.log_stores import CLASSES, append, make
 from tests.storage.support import PEER, entries, identity
@@ -100,12 +98,6 @@ class SkipsOpen(SqliteLogStore[str]):
     def open(self) -> None: ...
 
 
-class ReadsInOpen(SqliteLogStore[str]):
-    def open(self) -> None:
-        super().open()
-        self.state()
-
-
 class FailsBeforeClose(SqliteLogStore[str]):
     def close(self) -> None:
         raise KeyError
@@ -115,7 +107,6 @@ class FailsBeforeClose(SqliteLogStore[str]):
     ("cls", "message"),
     [
         (SkipsOpen, r"must call super\(\).open\(\)"),
-        (ReadsInOpen, r"override read\(\) too"),
         (FailsBeforeClose, r"close\(\) raised KeyError"),
     ],
 )
@@ -139,20 +130,6 @@ def test_subclass_base_class_and_tools_open_the_same_data(tmp_path: Path) -> Non
         assert store.log(identity()).last_id.index == 4
 
 
-def test_store_in_the_adapters_layout_is_refused_unchanged_by_a_class_with_the_other(
-    tmp_path: Path,
-) -> None:
-    class Adapted(Observer):
-        def state(self) -> bytes | None:
-            return super().state()
-
-    append(Adapted(tmp_path / "log"), 2)
-    for cls in SqliteLogStore[str], Observer, Traced:
-        with pytest.raises(StorageMismatch, match=r"another layout.*`mosaik log convert`"):
-            append(cls(tmp_path / "log"), 1)
-    assert append(Adapted(tmp_path / "log"), 1) == 3
-
-
 def test_batches_describe_truncation_and_pruning(tmp_path: Path) -> None:
     observer = Observer(tmp_path / "log")
     with open_storage(observer, peer=PEER) as store:
@@ -165,7 +142,7 @@ def test_batches_describe_truncation_and_pruning(tmp_path: Path) -> None:
     for batch in observer.batches:
         held = {i for i in held if not any(first <= i <= last for first, last in batch.delete)}
         held.update(index for index, _ in batch.entries)
-    assert held == {4, 5, 6, 7}
+    assert held == {4}  # One value has the entries from 4 to 7.
 
 
 def batch_of_secret(path: Path) -> Batch[str]:
@@ -247,17 +224,11 @@ def test_failed_commit_can_be_neither_hidden_nor_retried(
     with closing(open_storage(observer, peer=PEER)) as store:
         log = store.log(identity())
         observer.hook = retries
-        monkeypatch.setattr(SqliteLogStore, "backend_commit", fail)
+        monkeypatch.setattr(SqliteDatabase, "_commit", fail)
         with pytest.raises(StoragePoisoned):
             log.append(entries(1))
         assert "the sync failed" in str(store.poisoned)
     assert len(attempts) == 1
-
-
-def test_subclass_cannot_replace_the_commit_by_accident(tmp_path: Path) -> None:
-    cls = type("Audited", (SqliteLogStore,), {"backend_commit": print})
-    with pytest.raises(ConfigError, match="rename it"):
-        append(cls(tmp_path / "log"), 1)
 
 
 def test_close_has_no_effect_on_a_store_in_use(tmp_path: Path) -> None:
@@ -289,11 +260,25 @@ def test_subclass_may_use_every_name_that_a_backend_uses_inside(
     used = make(scheme, tmp_path / "used")
     append(used, 1)
     base: Any = type(used)
-    words = {name.rpartition("__")[2].removeprefix("backend_") for name in dir(used)}
-    words = {word.lstrip("_") for word in words} - {"", "backend_use", "abc_impl", "is_protocol"}
-    taken = {*METHODS, "url", "path", "options", "durable"}
-    names = {"connect", *words, *(f"_{word}" for word in words)} - taken
-    assert {"commit", "sync", "describe", "_url"} <= names
+    words = {name.rpartition("__")[2] for name in dir(used)}
+    words = {word.lstrip("_") for word in words} - {
+        "",
+        "backend_use",
+        "backend_spec",
+        "abc_impl",
+        "is_protocol",
+    }
+    taken = {*METHODS, "url", "path", "options", "durable", "packed", "any_thread"}
+    names = {
+        "connect",
+        "commit",
+        "sync",
+        "describe",
+        "db",
+        *words,
+        *(f"_{word}" for word in words),
+    } - taken
+    assert "_url" in names
 
     def state(self: object) -> object:
         return base.state(self)
@@ -327,25 +312,18 @@ def test_memory_store_that_is_in_use_keeps_its_data_when_opened_again() -> None:
     assert memory.state() == b"direct"
 
 
-def test_batch_that_is_passed_on_twice_is_committed_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_batch_that_is_passed_on_twice_is_stored_once(tmp_path: Path) -> None:
     def repeats(write: Write, batch: Batch[str]) -> None:
         write(batch)
         write(batch)
 
     observer = Observer(tmp_path / "log")
     observer.hook = repeats
-    commit = Mock(wraps=observer.backend_commit)
-    monkeypatch.setattr(observer, "backend_commit", commit)
-    append(observer, 1)
-    assert commit.call_count == len(observer.batches) > 0
+    assert [append(observer, 2), append(observer, 2)] == [2, 4]
 
 
 @pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])
-def test_rewrite_erases_only_deleted_entries_in_the_plain_layout(
-    scheme: str, tmp_path: Path
-) -> None:
+def test_rewrite_erases_only_deleted_entries(scheme: str, tmp_path: Path) -> None:
     def holds_secret() -> bool:
         return any(b"secret" in each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
 
@@ -362,42 +340,15 @@ def test_rewrite_erases_only_deleted_entries_in_the_plain_layout(
 
 
 def test_backend_that_cannot_rewrite_does_not_offer_it() -> None:
-    assert vars(InMemoryLogStore)["rewrite"] is None
+    assert not hasattr(InMemoryLogStore, "rewrite")
 
 
-def test_url_of_a_server_constructs_the_class_with_its_address_and_options() -> None:
-    class Options(msgspec.Struct, frozen=True):
-        pool: int = 1
-
-    class Remote(InMemoryLogStore[str]):
-        durable = True
-        backend_spec = BackendSpec(scheme="remote", options=Options, layout=Layout.NO_FILES)
-
-        def __init__(self, url: str, **options: str) -> None:
-            super(InMemoryLogStore, self).__init__(url, **options)
-            made.append(self)
-
-    made: list[Remote] = []
-    url = StorageURL.parse("remote://app:word@db/log?pool=2")
-    plugin_of_class("remote", Remote).open(url, Options(2), data_dir=None, peer=PEER).close()
-    assert [(each.url, each.path) for each in made] == [(url, None)]
-
-
-@pytest.mark.parametrize("hook", ["backend_open", "backend_commit"])
-def test_password_in_the_error_of_a_hook_is_masked(hook: str) -> None:
-    members = {
-        "backend_spec": BackendSpec(scheme="remote", layout=Layout.NO_FILES),
-        "__init__": vars(LogStore)["__init__"],
-        hook: Mock(side_effect=ValueError("wrong password sesame")),
-    }
-    store: Any = type("Remote", (InMemoryLogStore,), members)
-    with pytest.raises(StorageUnavailable, match=r"wrong password \*\*\*"):
-        open_storage(store("remote://app:sesame@db/log"), peer=PEER)
-
-
-def test_packed_store_without_a_lock_is_refused_if_it_declares_conditional() -> None:
-    class Remote(InMemoryLogStore[str]):
-        conditional = True
-
-    with pytest.raises(ConfigError, match="declares conditional"):
-        open_storage(Remote(), peer=PEER)
+def test_vote_that_was_overwritten_in_the_open_file_is_noticed(tmp_path: Path) -> None:
+    plain = SqliteLogStore(tmp_path / "log")
+    with open_storage(plain, peer=PEER) as store:
+        store.shared.guard_files()
+        store.log(identity())
+        store.shared.check()
+        plain.write(Batch(state=b"something else"))
+        with pytest.raises(StorageError, match="overwritten"):
+            store.shared.check()

@@ -1,0 +1,201 @@
+"""`Database`: the open files of a built-in store, and what all three file backends do around a commit.
+
+Theory of operation
+-------------------
+A store's five methods say what is read and written. Its database decides how that becomes durable: it has
+the settings, the checks of the files, and the reserve on a full disk.
+
+A database locks its files, so that a store can also be used without mosaik. But mosaik takes that lock
+first, before it calls any code of the application. So it *lends* the lock to the database that opens
+within that call, however many subclasses and wrappers lie in between.
+
+After a commit has failed, the database refuses all further ones. The kernel may have dropped the pages of a
+failed sync, and a second attempt would then succeed without writing them.
+"""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+from typing import Any, Final, Generic, TypeVar
+
+import msgspec
+
+from mosaik._system.descriptors import track_files
+from mosaik.errors import StorageFull
+from mosaik.storage.adapter.state_record import RECORDS_START
+from mosaik.storage.contract import Capability, Description
+from mosaik.storage.engine import Change, Layout, Location
+from mosaik.storage.framework.fork_safety import store_file_matcher
+from mosaik.storage.framework.open import (
+    StoreFiles,
+    StoreLock,
+    make_store_directory,
+    translate_open_errors,
+)
+from mosaik.storage.framework.permissions import restrict_access
+from mosaik.storage.options import read_options
+from mosaik.storage.plugin import require_driver
+from mosaik.storage.protocol import Batch
+from mosaik.storage.url import StorageURL
+
+#: The description of a transaction, in the terms of one database.
+W = TypeVar("W")
+
+
+class NoOptions(msgspec.Struct, frozen=True):
+    """The options of a backend that has none, or of an instance, whose constructor has configured it."""
+
+
+class Spec(msgspec.Struct, frozen=True, kw_only=True):
+    """What must be known of a built-in store before it opens. `EnginePlugin` describes most fields.
+
+    ``has_private_files`` is False if the database creates files that other users may read.
+    """
+
+    scheme: str
+    options: type[msgspec.Struct] = NoOptions
+    layout: Layout = Layout.DIRECTORY
+    suffix: str = ""
+    files: Sequence[str] = ("*",)
+    capabilities: frozenset[Capability] = frozenset()
+    drivers: Sequence[str] = ()
+    install: str = ""
+    inspect: Callable[[Location], None] | None = None
+    has_private_files: bool = True
+
+
+class _Loan(msgspec.Struct):
+    lock: Path | None
+    syncs: bool
+    borrower: Database[Any] | None = None
+
+
+_loan: Final = ContextVar[_Loan | None]("lent lock", default=None)
+
+
+@contextmanager
+def lending(lock: Path | None, *, syncs: bool = False) -> Generator[None]:
+    """Say that the caller holds a lock for the database that the block opens.
+
+    With ``syncs``, the caller also calls `Database.sync` itself, because it must record a failure.
+    """
+    token = _loan.set(_Loan(lock, syncs))
+    try:
+        yield
+    finally:
+        _loan.reset(token)
+
+
+class Database(ABC, Generic[W]):
+    """The locked, checked and synced files of a store. Any thread may call it, but only one at a time.
+
+    Attributes:
+        is_old: The files have the format of 0.14; see `mosaik.storage.adapter.conversion`.
+        failure: What a commit has raised, unless that was `StorageFull`.
+    """
+
+    def __init__(self, spec: Spec, url: StorageURL) -> None:
+        path = url.file_path()
+        assert path is not None
+        files = StoreFiles(spec.scheme, path, spec.layout, spec.files)
+        self.store_files: Final = files
+        self.path: Final = files.path
+        self.url: Final = StorageURL.from_path(spec.scheme, files.path, url.query).text()
+        self.is_old = False
+        self.is_open = False
+        self.failure: BaseException | None = None
+        self._pid: Final = os.getpid()
+        loan = _loan.get() or _Loan(None, syncs=False)
+        is_free = loan.borrower is None or not loan.borrower.is_open
+        is_lent = is_free and loan.lock in {files.own_lock, files.sidecars.lock}
+        with translate_open_errors(self.url), ExitStack() as held:
+            if not is_lent or loan.lock != files.own_lock:
+                make_store_directory(files.own_lock.parent)
+                held.callback(StoreLock(files.own_lock).release)
+            held.callback(track_files(store_file_matcher(files.path, spec.files)))
+            restrict_access(files, with_directory=not spec.has_private_files)
+            with require_driver(spec.scheme, spec.install, self.url):
+                self._connect(read_options(url, spec.options))
+            held.callback(self._disconnect)
+            if not (is_lent and loan.syncs):
+                self.sync()
+            self._held = held.pop_all()
+        self.is_open = True
+        if is_lent:
+            loan.borrower = self
+
+    def commit(self, batch: Batch[Any], work: W) -> None:
+        """Run the work that applies a batch as one transaction, and return when it is synced.
+
+        Raises:
+            StorageFull: Nothing was written. After any other exception the outcome is unknown.
+        """
+        if self.failure is not None:
+            raise self.failure
+        added = 0
+        for index, data in batch.entries:
+            if index < RECORDS_START:  # The record of a vote or a prune may use the reserve.
+                added += len(data)
+        try:
+            self._commit(work, added, len(batch.entries))
+        except StorageFull:
+            raise
+        except BaseException as error:
+            self.failure = error
+            raise
+
+    def transact(self, work: W, changes: Sequence[Change] = ()) -> None:
+        """Like `commit`, for work that applies no batch. It may store the segments of ``changes``."""
+        self.commit(
+            Batch(entries=[it for each in changes for it in each.segments], state=b""), work
+        )
+
+    def close(self) -> None:
+        """Close the files and release the lock. A second call has no effect."""
+        # A forked child that closed them would delete its parent's write-ahead log.
+        if self._pid == os.getpid():
+            self.is_open = False
+            self._held.close()
+
+    @abstractmethod
+    def _connect(self, options: Any) -> None:
+        """Import the driver and open the files. If this raises, `_disconnect` is not called."""
+
+    @abstractmethod
+    def _commit(self, work: W, added: int, count: int) -> None: ...
+
+    @abstractmethod
+    def _disconnect(self) -> None: ...
+
+    @abstractmethod
+    def sync(self) -> None:
+        """See `Engine.sync`."""
+
+    @abstractmethod
+    def describe(self) -> Description:
+        """See `Engine.describe`."""
+
+    @abstractmethod
+    def files(self) -> dict[Path, bool]:
+        """See `ListsFiles.files`."""
+
+    @abstractmethod
+    def refresh(self) -> None:
+        """See `ListsFiles.refresh`."""
+
+    @abstractmethod
+    def rewrite(self) -> None:
+        """See `Rewrites.rewrite`."""
+
+    @abstractmethod
+    def live_size(self) -> int:
+        """Return about the bytes that the stored data takes in the files."""
+
+    @abstractmethod
+    def missing_space(self, size: int) -> str:
+        """Say what must be done before about ``size`` more bytes fit. Return "" if they do."""
