@@ -89,7 +89,6 @@ nav:
           - reference/storage-backends.md
       - Stores of your own:
           - how-to/write-an-async-store.md
-          - how-to/write-a-packed-store.md
           - reference/custom-stores.md
           - reference/storage-rules.md
           - reference/storage-engines.md
