@@ -68,6 +68,12 @@ class DictStore:
         assert threading.current_thread() is self._thread is not threading.main_thread()
 
 
+class PackedJournal(Journal):
+    """Stores many entries as one value."""
+
+    packed = True
+
+
 class NeverSyncs(Journal):
     """Declares that it is durable, and is not."""
 

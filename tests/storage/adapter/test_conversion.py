@@ -433,7 +433,7 @@ def test_downgrade_refuses_a_store_that_is_open(tmp_path: Path) -> None:
 
 
 def test_downgrade_refuses_a_packed_plugin(tmp_path: Path) -> None:
-    url = f"python://{tmp_path}/log?class=tests.storage.adapter.test_packing:PackedJournal"
+    url = f"python://{tmp_path}/log?class=tests.storage.adapter.stores:PackedJournal"
     open_storage(url, peer=PEER).close()
     with pytest.raises(StorageMismatch, match="`mosaik log copy`"):
         downgrade_store(url)
