@@ -44,7 +44,6 @@ LIMITS: Final = {
     # Upgrades of mosaik, and a rolling upgrade of an application on real processes.
     "tests/golden/": inf,
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
-    "tests/golden/previous_release/test_conversion.py::test_power_cut": 12.0,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
     # The number of calls that a write and a read take.
