@@ -193,6 +193,7 @@ nav:
       - internals/index.md
       - internals/architecture.md
       - internals/testing.md
+      - internals/security.md
       - internals/simulator.md
       - internals/benchmarks.md
       - internals/formats.md

@@ -1,10 +1,76 @@
-"""Rate-limited logging for events that a peer or a caller can cause at will."""
+"""mosaik's loggers, which escape untrusted text, and rate limits for events that a peer can cause at will.
+
+Every logger comes from `get_logger`. Its filter escapes the finished message, so a caller passes whatever a
+peer has sent as it is, and no field can start a line of the log or send commands to a terminal.
+"""
 
 import logging
 import time
 from collections.abc import Callable
 from math import inf
+from traceback import TracebackException
 from typing import Final
+
+_CHAIN_SEPARATORS: Final = (
+    "\nThe above exception was the direct cause of the following exception:\n\n",
+    "\nDuring handling of the above exception, another exception occurred:\n\n",
+)
+
+
+def get_logger(name: str) -> logging.Logger:
+    """Return the logger with this name. A filter covers no child logger, so each one gets its own."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape)  # A second call adds nothing.
+    return logger
+
+
+def printable(text: str) -> str:
+    """Escape line breaks and all other control characters in untrusted text."""
+    if text.isprintable():
+        return text
+    return "".join(
+        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
+    )
+
+
+class Lines(str):
+    """The last argument of a log message, if it has several lines, such as a stack. They are indented."""
+
+    __slots__ = ()
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    try:
+        message = record.getMessage()
+    except Exception:  # noqa: BLE001 - the handler reports it, and the caller must go on
+        return True
+    if not message.isprintable():
+        last = record.args[-1] if isinstance(record.args, tuple) and record.args else None
+        block = last if isinstance(last, Lines) and message.endswith(last) else ""
+        record.msg, record.args = printable(message.removesuffix(block)) + _indented(block), ()
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        record.exc_text = _format_traceback(error)  # A formatter uses this if it is set.
+    return True
+
+
+def _indented(text: str) -> str:
+    """Escape each line, and indent all but the first, so that none looks like the start of a record."""
+    first, *rest = map(printable, text.split("\n"))
+    return "\n".join([first, *(line if line[:1] in {"", " "} else f"  {line}" for line in rest)])
+
+
+def _format_traceback(error: BaseException) -> str:
+    """Format a traceback as usual, but indent the further lines of each exception's text and its notes."""
+    parts: list[str] = []
+    is_in_text = False
+    for part in TracebackException.from_exception(error).format():
+        if part in _CHAIN_SEPARATORS:
+            parts.append(part)
+            is_in_text = False
+        else:
+            parts.append(("  " if is_in_text else "") + _indented(part))
+            is_in_text = is_in_text or not part.startswith((" ", "Traceback (most recent call"))
+    return "".join(parts).removesuffix("\n")
 
 
 class RecentFailures:

@@ -14,13 +14,13 @@ This process and its ancestors are not predecessors: they release nothing while 
 """
 
 import asyncio
-import logging
 from typing import Final
 
 from mosaik._system.holders import Held
+from mosaik._util.logging import get_logger
 from mosaik.errors import MosaikError, NetworkError, StorageLocked
 
-log = logging.getLogger("mosaik.network")
+log = get_logger("mosaik.network")
 
 #: Seconds between two attempts.
 _POLL_INTERVAL: Final = 0.1

@@ -8,7 +8,6 @@ A *trace context* names a span in bytes: the trace id (16), the span id (8), the
 
 from __future__ import annotations
 
-import logging
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -16,7 +15,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 from mosaik._util.interruptions import reraise_interruption
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik._version import __version__
 
 if TYPE_CHECKING:
@@ -37,7 +36,7 @@ _STATE_ITEM: Final = (
     r"=([ -+\--<>-~]{1,256})(?<! )(?=,|\Z)"
 )
 
-_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"), interval=60.0)
+_limited_log: Final = RateLimitedLog(get_logger("mosaik.groups"), interval=60.0)
 
 
 class _Contained:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+
+from mosaik._util.logging import get_logger
 
 #: A function that is called with the amount of work done since its last call, usually in entries.
 ProgressCallback = Callable[[int], None]
@@ -34,4 +35,4 @@ def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None
 
 def warn(message: str) -> None:
     """Log a warning for the operator. The command line prints those of this logger."""
-    logging.getLogger("mosaik.admin").warning("%s", message)
+    get_logger("mosaik.admin").warning("%s", message)

@@ -38,7 +38,6 @@ import _thread
 import asyncio
 import atexit
 import ctypes
-import logging
 import sys
 import threading
 import time
@@ -57,10 +56,13 @@ from mosaik._system.gevent import (
     native_rlock,
     unpatched,
 )
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import new_event_loop, replace_default_executor
 from mosaik.blocking.limits import Limit
 from mosaik.blocking.switch_interval import StarvationWatch
 from mosaik.errors import ConfigError, GroupTerminated
+
+_logger = get_logger("mosaik.blocking")
 
 T = TypeVar("T")
 
@@ -296,7 +298,7 @@ class LoopThread:
             try:
                 await close()
             except Exception:
-                logging.getLogger("mosaik.blocking").exception("could not close a handle at exit")
+                _logger.exception("could not close a handle at exit")
         await _cancel(asyncio.all_tasks() - {asyncio.current_task()})
         asyncio.get_running_loop().stop()
 

@@ -12,13 +12,13 @@ the lock. Without that evidence, a single late probe changes nothing.
 """
 
 import asyncio
-import logging
 import os
 import sys
 from collections.abc import Sized
 from typing import Final
 
 from mosaik._util.gil import Usage
+from mosaik._util.logging import get_logger
 
 #: The environment variable that forbids the change.
 _KEEP_VARIABLE: Final = "MOSAIK_KEEP_SWITCH_INTERVAL"
@@ -80,7 +80,7 @@ def _shorten() -> None:
     # The interpreter rounds to microseconds.
     if shorter := [each for each in _INTERVALS if each < 0.9 * current]:
         sys.setswitchinterval(shorter[0])
-        logging.getLogger("mosaik.client").warning(
+        get_logger("mosaik.client").warning(
             "other threads keep the interpreter lock from mosaik's thread, so the process's switch "
             "interval is now %g ms instead of %g ms. To forbid that, set %s=1",
             shorter[0] * 1000,

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, cast
 import click
 from msgspec.structs import replace
 
+from mosaik._util.logging import get_logger
 from mosaik.admin.fetch import fetch_clusters, is_url
 from mosaik.admin.restore import restore_store
 from mosaik.admin.restore_plan import plan_restore
@@ -264,7 +265,7 @@ async def _wait_until_online(group: Group[Any, Any, Any]) -> None:
 @contextmanager
 def _without_node_logs() -> Generator[None]:
     """Keep the warnings of the drill's node, such as of held tasks, from production's logs and from cron."""
-    logger, handler = logging.getLogger("mosaik"), logging.NullHandler()
+    logger, handler = get_logger("mosaik"), logging.NullHandler()
     propagates, logger.propagate = logger.propagate, False
     logger.addHandler(handler)
     try:

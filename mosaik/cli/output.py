@@ -19,6 +19,7 @@ import click
 import msgspec
 
 from mosaik._system.service_manager import for_stderr
+from mosaik._util.logging import get_logger, printable
 from mosaik._util.urls import MASK, mask_urls_in
 from mosaik.errors import ConfigError, RemoteTraceback
 
@@ -77,7 +78,7 @@ class _WarningPrinter(logging.Handler):
 
 def print_admin_warnings() -> list[str]:
     """Print the warnings of `mosaik.admin` until the current command ends, and add them to the result."""
-    logger, handler = logging.getLogger("mosaik.admin"), _WarningPrinter()
+    logger, handler = get_logger("mosaik.admin"), _WarningPrinter()
     logger.addHandler(handler)
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
     return handler.printed
@@ -247,15 +248,6 @@ def format_components(components: Mapping[str, str]) -> str:
 def format_suspect(first: int, last: int) -> str:
     """Describe a suspect tail: corrupt entries that may or may not have been acknowledged."""
     return f"{first} to {last} (corrupt; may have been acknowledged)"
-
-
-def printable(text: str) -> str:
-    """Escape control characters, so that untrusted text cannot send commands to a terminal."""
-    if text.isprintable():
-        return text
-    return "".join(
-        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
-    )
 
 
 class ProgressBar:

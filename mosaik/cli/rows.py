@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from mosaik._util.logging import printable
 from mosaik.admin.state import NoValue, RowChange
 from mosaik.admin.state.text import to_json, value_text
-from mosaik.cli.output import printable
 
 
 def change_fields(change: RowChange) -> dict[str, Any]:

@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import _thread
 import asyncio
-import logging
 import time
 import weakref
 from contextlib import suppress
@@ -35,6 +34,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik._system.gevent import unpatched
 from mosaik._util.interruptions import reraise_interruption
+from mosaik._util.logging import get_logger
 from mosaik.client.calls import Read
 from mosaik.client.connection import Connection, Credentials, connect_directly
 from mosaik.client.dispatcher import Dispatcher
@@ -57,7 +57,7 @@ from mosaik.transport.contract import Transport
 from mosaik.transport.direct import DirectLink
 from mosaik.transport.tls import TlsTransport
 
-log = logging.getLogger("mosaik.client")
+log = get_logger("mosaik.client")
 
 #: The lone queries within `_PERIOD` after which a connection is opened. They would have paid for it.
 _OPEN_AFTER: Final = 32

@@ -10,7 +10,6 @@ is therefore never evicted in favour of an unverified one.
 """
 
 import asyncio
-import logging
 from collections.abc import Container, Iterator
 from functools import partial
 from pathlib import Path
@@ -19,11 +18,12 @@ from typing import Annotated, Final
 import msgspec
 
 from mosaik._system.sharing import rename_over
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread, run_io
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
-log = logging.getLogger("mosaik.discovery")
+log = get_logger("mosaik.discovery")
 
 #: Maximum number of peers. The least recently seen is evicted, unverified peers first.
 MAX_ENTRIES: Final = 64

@@ -25,7 +25,7 @@ from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik._util.pacing import Backoff, Budget, jittered, run_scans
 from mosaik.discovery.address_book import MAX_ENTRIES
 from mosaik.discovery.catalog import Catalog
@@ -43,7 +43,7 @@ _DIAL_COST: Final = 0.005
 #: ``bootstrap_delay``.
 _MAX_BOOTSTRAP_BACKOFF: Final = 1.0
 
-log = logging.getLogger("mosaik.discovery")
+log = get_logger("mosaik.discovery")
 
 _Key = PeerId | str
 Connect = Callable[[str, PeerId | None, Container[PeerId]], Awaitable[PeerId]]

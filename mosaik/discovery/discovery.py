@@ -1,7 +1,6 @@
 """The discovery service of a node: it publishes the node's entry and tracks those of its peers."""
 
 import asyncio
-import logging
 import random
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
@@ -10,6 +9,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
+from mosaik._util.logging import get_logger
 from mosaik.discovery.address_book import AddressBook
 from mosaik.discovery.catalog import Catalog, PeerTable, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
@@ -43,7 +43,7 @@ _CLOCK_CHECK_INTERVAL: Final = 5.0
 #: tolerate a larger drift.
 _CLOCK_STEP_MS: Final = 10_000
 
-log = logging.getLogger("mosaik.discovery")
+log = get_logger("mosaik.discovery")
 T = TypeVar("T")
 
 

@@ -1,7 +1,6 @@
 """Peer events, and the asynchronous iterator that delivers them."""
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Final
@@ -9,10 +8,11 @@ from weakref import WeakSet
 
 import msgspec
 
+from mosaik._util.logging import get_logger
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
-log = logging.getLogger("mosaik.discovery")
+log = get_logger("mosaik.discovery")
 
 
 class PeerDiscovered(msgspec.Struct, frozen=True):

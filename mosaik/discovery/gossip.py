@@ -24,14 +24,13 @@ displace other peers from a full catalog.
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik._util.pacing import Budget
 from mosaik.discovery.catalog import PeerTable, Tombstone, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
@@ -64,7 +63,7 @@ _SIMULTANEOUS_DIAL_WINDOW: Final = 5.0
 #: Number of entries sent to a peer that is refused for lack of room, so that it can dial others.
 _REFERRAL_ENTRIES: Final = 64
 
-log = logging.getLogger("mosaik.discovery")
+log = get_logger("mosaik.discovery")
 
 
 class GossipHandler(Protocol):

@@ -17,7 +17,6 @@ multicast group on only 20 interfaces, so each *responder* serves a few, and ann
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import os
 import socket
@@ -33,7 +32,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from mosaik._system.gevent import has_gevent
 from mosaik._system.interfaces import is_running
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik._util.loops import run_to_completion
 from mosaik._util.pacing import PacedSelector
 from mosaik.errors import ConfigError, NetworkError
@@ -43,7 +42,7 @@ from mosaik.transport.address import HostPort
 if TYPE_CHECKING:
     from zeroconf import Zeroconf
 
-log = logging.getLogger("mosaik.discovery")
+log = get_logger("mosaik.discovery")
 
 SERVICE: Final = "_mosaik._tcp.local."
 #: Seconds in which the running nodes answer. They cover two queries, and an answer that is held back

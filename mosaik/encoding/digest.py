@@ -7,6 +7,8 @@ from typing import Final, Self
 from blake3 import blake3
 
 DIGEST_SIZE: Final = 32
+#: The hexadecimal digits of an identifier that logs and tables show.
+SHORT_LENGTH: Final = 10
 
 
 class Digest(bytes):
@@ -76,4 +78,4 @@ class Digest(bytes):
 
 def short(identifier: bytes) -> str:
     """Return the first five bytes of an identifier in hexadecimal, for logs and tables."""
-    return identifier[:5].hex()
+    return identifier[: SHORT_LENGTH // 2].hex()

@@ -13,12 +13,12 @@ reading therefore harms only itself.
 from __future__ import annotations
 
 import asyncio
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator
 from time import perf_counter
 from typing import Final
 
+from mosaik._util.logging import get_logger
 from mosaik.etcd.client import Client
 from mosaik.etcd.encoding import Fields, Output
 from mosaik.etcd.messages import Message, Method
@@ -26,7 +26,7 @@ from mosaik.etcd.status import Code, StatusError, status_of, too_large
 from mosaik.primitives.access import Caller
 from mosaik.services.server.admission import Pass
 
-log = logging.getLogger("mosaik.etcd")
+log = get_logger("mosaik.etcd")
 
 #: The largest encoded request in bytes, as in etcd.
 MAX_REQUEST_BYTES: Final = 2 << 20

@@ -78,15 +78,16 @@ class Passwords:
 
     def refusal(self, login: Pass) -> PermissionDenied | None:
         """Return why the group does not accept a login now, or None."""
-        if self._running.config.keys.find(login.key.fingerprint) is None:
-            text = "the key that issued an etcd password is retired. Issue a new credential"
-            return PermissionDenied(text, "expired")
+        try:
+            login.check(self._running, None)
+        except PermissionDenied as denial:
+            return denial
         if login.caller is not None and login.caller.allow:
             return login.caller.denial(
                 "is limited to named commands and queries, so it is no password for the etcd port, "
                 "where prefixes limit a credential"
             )
-        return login.refusal(self._running)
+        return None
 
     def _token(self, credential: Credential) -> bytes:
         proof = credential.proof(_PURPOSE + self._running.config.group_id)

@@ -33,17 +33,17 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik._util.loops import run_to_completion
 from mosaik._util.pacing import PacedSelector
 from mosaik.monitoring.hosts import is_allowed_host
 from mosaik.transport.address import HostPort
 from mosaik.transport.listener import Listener, listening_socket
 
-log = logging.getLogger("mosaik.monitoring")
+log = get_logger("mosaik.monitoring")
 #: Replaces uvicorn's logger, which belongs to the application. uvicorn warns about each malformed request,
 #: which would let any host fill the node's log.
-_http_log = logging.getLogger("mosaik.monitoring.http")
+_http_log = get_logger("mosaik.monitoring.http")
 _http_log.addFilter(lambda record: record.levelno >= logging.ERROR)
 
 #: The most open connections.

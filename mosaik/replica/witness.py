@@ -27,16 +27,16 @@ That does not hold for a store on a server, which another host can take over unn
 store gives no evidence, and as the leader accepts none. A fenced member does testify, because it still votes.
 """
 
-import logging
 from collections.abc import Callable
 from typing import Final, Protocol
 
 import msgspec
 
 from mosaik._util.interruptions import reraise_interruption
+from mosaik._util.logging import get_logger
 from mosaik.primitives.testimony import Testimony
 
-_logger: Final = logging.getLogger("mosaik.groups")
+_logger: Final = get_logger("mosaik.groups")
 
 #: Raises `msgspec.DecodeError` for anything but the contents of a witness file.
 decode_testimony: Final = msgspec.msgpack.Decoder(Testimony).decode

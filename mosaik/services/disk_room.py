@@ -19,7 +19,6 @@ prune respects the holds and the members that are catching up.
 """
 
 import asyncio
-import logging
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
@@ -28,6 +27,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from mosaik._system.disk_space import measure_volume
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_io
 from mosaik.errors import StorageError
 from mosaik.replica.lifecycle import RunningGroup
@@ -36,7 +36,7 @@ from mosaik.replica.service import Service
 from mosaik.storage.framework.erase import erase_free_space
 from mosaik.storage.framework.store import EngineStore
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Its name in `RunningGroup.services`.
 DISK_ROOM: Final = "disk_room"

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik.primitives.peer import PeerEntry
 from mosaik.replica.calls.results import Watch
 
 Predicate = Callable[[PeerEntry], bool]
 
-_quiet: Final = RateLimitedLog(logging.getLogger("mosaik.streams"))
+_quiet: Final = RateLimitedLog(get_logger("mosaik.streams"))
 
 
 def satisfies(entry: PeerEntry, predicates: Iterable[Predicate]) -> bool:

@@ -5,20 +5,19 @@ whenever one of them changes. The result says when to repeat it at the latest: a
 expiration, or at the `retry_at` of the raised error.
 """
 
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, Protocol, runtime_checkable
 
 from mosaik._system.shortage import is_shortage
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger, printable
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import MAX_TIME, Expiration
 
-log = logging.getLogger("mosaik.tickets")
+log = get_logger("mosaik.tickets")
 _quiet: Final = RateLimitedLog(log)
 
 #: Limits on a rejection message (tickets listed, characters each), because peers control its input.
@@ -200,13 +199,8 @@ def _name(validator: TicketValidator) -> str:
 
 def _join_reasons(refused: Sequence[InvalidTicket]) -> str:
     reasons = [
-        _sanitize(str(error.reason)[:_MAX_REASON_LENGTH]) for error in refused[:_MAX_REASONS]
+        printable(str(error.reason)[:_MAX_REASON_LENGTH]) for error in refused[:_MAX_REASONS]
     ]
     if len(refused) > _MAX_REASONS:
         reasons.append(f"and {len(refused) - _MAX_REASONS} more tickets")
     return "; ".join(reasons)
-
-
-def _sanitize(text: str) -> str:
-    # A validator may quote a peer's data, which could otherwise forge log lines.
-    return "".join(each if each.isprintable() else "?" for each in text)

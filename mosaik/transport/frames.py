@@ -11,6 +11,7 @@ import os
 import struct
 from typing import Final, NamedTuple
 
+from mosaik._util.logging import printable
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, ProtocolViolation
 from mosaik.primitives.ids import Digest, PeerId
@@ -108,5 +109,4 @@ def parse_close(body: bytes) -> tuple[int, str]:
         raise ProtocolViolation("a close frame of the wrong size")
     (code,) = _CODE.unpack_from(body)
     text = body[_CODE.size :].decode("utf-8", "replace")
-    # The reason is untrusted and gets logged, so replace newlines and control characters.
-    return code, "".join(c if c.isprintable() else "?" for c in text)
+    return code, printable(text)  # It also reaches the application, in the text of an error.

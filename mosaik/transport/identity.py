@@ -6,7 +6,6 @@ directory, readable only by its owner, next to a `FileLock` that excludes a seco
 
 from __future__ import annotations
 
-import logging
 import os
 import secrets
 import warnings
@@ -19,12 +18,13 @@ from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.files import open_file
 from mosaik._system.fs import HeldDirectory, exists, make_private_directory
 from mosaik._system.syncs import sync_output_directory, write_synced
+from mosaik._util.logging import get_logger
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
 
-_log: Final = logging.getLogger("mosaik.network")
+_log: Final = get_logger("mosaik.network")
 
 KEY_NAME: Final = "key"
 LOCK_NAME: Final = "lock"

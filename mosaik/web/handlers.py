@@ -1,14 +1,14 @@
 """Turns errors into the responses of web frameworks."""
 
-import logging
 from collections.abc import Callable
 from typing import Any, Final
 
+from mosaik._util.logging import get_logger
 from mosaik.encoding.masking import masked_error
 from mosaik.errors import MosaikError
 from mosaik.web.statuses import HttpError, http_error
 
-_log: Final = logging.getLogger("mosaik.web")
+_log: Final = get_logger("mosaik.web")
 
 
 async def error_handler(_request: object, error: Exception, /) -> Any:

@@ -358,7 +358,12 @@ async def test_member_with_a_public_key_accepts_no_credential(members: Members) 
     public = GroupKey.from_validator(DatedValidator())
     credential = GroupKey(public._secret).issue("ops", role="operator")
     member = await members.start(SERVING)
-    await members.join(SERVING, host=member.network, key=public)
+    await members.join(
+        SERVING,
+        host=member.network,
+        key=public,
+        steps=lambda it: it.require_ticket(DatedValidator()),
+    )
     async with member.operator(key=credential) as operator:
         with pytest.raises(WrongKey):
             await operator.status()
@@ -424,7 +429,7 @@ async def test_revocation_disconnects_idle_clients_and_operators_of_that_name(
         credentials = credentials._replace(secret=(secret := SecretKey.generate()))
         transport = members.world.hub.bind(secret, credentials.network)
         protocol, answers = operator_protocol.OPERATOR_PROTOCOL, operator_protocol.greeting_codec
-        operator, _, _ = await authenticate(transport, address, credentials, protocol, answers)
+        operator, _ = await authenticate(transport, address, credentials, protocol, answers)
         idle = await raw_link(member, Counter(), OPS)
         await revoke(member, "ops")
         assert [await close_code(idle), await close_code(operator)] == [CloseReason.NOT_ALLOWED] * 2

@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -117,6 +118,49 @@ async def test_rejected_ticket_is_used_once_its_key_is_known(holder: Holder) -> 
     assert await holder.poll() == {new}
 
 
+async def test_foreign_content_stays_on_the_host_and_is_not_quoted(holder: Holder) -> None:
+    holder.discovery.remove_tickets_of(Jwt.class_)
+    foreign = [TICKETS.build(OTHER), JwtTicketBuilder(ED).expires_in(3600).build(OTHER)]
+    for validator, content in product(
+        [VALIDATOR, None], [*(it.data for it in foreign), b"hunter2"]
+    ):
+        holder.path.write_bytes(content)
+        holder.file = TicketFile(holder.discovery, validator)
+        (problem,) = holder.file.load(str(holder.path)) or [""]
+        assert await holder.poll() == set()
+        assert "the file holds" in problem
+        assert not any(each in problem for each in (OTHER.short, content[:7].decode()))
+
+
+async def test_token_with_a_fixed_subject_is_published_once_a_validator_will_accept_it(
+    holder: Holder,
+) -> None:
+    holder.discovery.remove_tickets_of(Jwt.class_)
+    early = TICKETS.not_before(time.time() + 100).build(OTHER)
+    holder.path.write_bytes(early.data)
+    holder.file = TicketFile(holder.discovery, None)
+    assert holder.file.load(str(holder.path))
+    holder.discovery.validators = lambda: [VALIDATOR.require_subject(OTHER.hex())]
+    assert await holder.poll() == {early}
+    assert not holder.file.problem
+
+
+async def test_own_token_that_is_rejected_is_published_so_that_peers_say_why(
+    holder: Holder,
+) -> None:
+    holder.discovery.remove_tickets_of(Jwt.class_)
+    rejected = holder.issue(JwtTicketBuilder(ED).expires_in(3600))
+    assert TicketFile(holder.discovery, VALIDATOR).load(str(holder.path))
+    assert holder.discovery.me().tickets == (rejected,)
+
+
+async def test_client_withholds_foreign_content(holder: Holder) -> None:
+    read = _TicketReader(str(holder.path), holder.peer.hex())
+    for content in (holder.first.data, TICKETS.build(OTHER).data, b"hunter2"):
+        holder.path.write_bytes(content)
+        assert read() == [holder.first]
+
+
 async def test_slow_read_does_not_undo_a_reload(holder: Holder) -> None:
     async def overtaken_by_a_reload(*_: object) -> Ticket:
         holder.file.load(str(holder.path))
@@ -191,6 +235,14 @@ BUGS: dict[str, tuple[Change, Callable[[Holder], Awaitable[None]]]] = {
     "publishes any token": (
         edits(TicketFile._publish, " and not self._has_good_ticket(validators)", ""),
         test_bad_file_is_reported_and_displaces_nothing,
+    ),
+    "publishes a foreign token": (
+        edits(TicketFile._publish, "if not is_own_token(", "if False and not is_own_token("),
+        test_foreign_content_stays_on_the_host_and_is_not_quoted,
+    ),
+    "client sends a foreign token": (
+        edits(_TicketReader.__call__, " or token[1].sub != self._subject", ""),
+        test_client_withholds_foreign_content,
     ),
     "reports nothing": (skips(TicketFile._report), test_bad_file_is_reported_and_displaces_nothing),
     "ignores validators in code": (

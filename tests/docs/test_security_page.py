@@ -1,4 +1,4 @@
-"""`SECURITY.md` names tests and pages that exist."""
+"""The page of security claims names a test for each, and those tests exist."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 
 from tests.docs.pages import ROOT
 
-TEXT = (ROOT / "SECURITY.md").read_text()
+TEXT = (ROOT / "docs/internals/security.md").read_text()
 
 
 def test_every_named_test_exists() -> None:

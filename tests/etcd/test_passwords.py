@@ -23,6 +23,7 @@ from mosaik.etcd import call, front, server
 from mosaik.etcd.messages import METHODS
 from mosaik.etcd.passwords import Passwords
 from mosaik.machines.key_value import Get
+from mosaik.replica.identity.config import GroupConfig
 from mosaik.services.server import admission
 from tests.etcd.certificates import Authority
 from tests.etcd.support import (
@@ -246,8 +247,14 @@ async def test_expiry_during_a_write_does_not_invite_a_repeat(
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tickets", [True, False])
 async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
-    authority: Authority, tls: ssl.SSLContext, has_tickets: bool, members: Members
+    authority: Authority,
+    tls: ssl.SSLContext,
+    has_tickets: bool,
+    members: Members,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    # Only a group with a log of an earlier release has a public key and no tickets.
+    monkeypatch.setattr(GroupConfig, "is_unprotected", False)
     key = KEY if has_tickets else GroupKey.from_validator(DatedValidator())
     credential = GroupKey(key._secret).issue("app", role="write")
     if has_tickets:

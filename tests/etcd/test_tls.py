@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from pathlib import Path
 from typing import Any
 
@@ -182,6 +183,20 @@ async def test_revocation_ends_idle_calls_and_connections(
         while "connection was closed" not in str(await renewals.replies.get()):
             pass
         assert (await holder.call("Status")).leader
+
+
+async def test_connection_ends_when_its_certificate_expires(
+    member: Member, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with (
+        asyncio.timeout(20),
+        connect(etcd_address(member), authority.context("writer")) as client,
+    ):
+        renewals = client.open("LeaseKeepAlive")
+        assert (await client.call("Status")).leader
+        now = time.time
+        monkeypatch.setattr(time, "time", lambda: now() + 2 * 86_400)
+        assert isinstance(await renewals.replies.get(), Exception)
 
 
 @pytest.mark.slow

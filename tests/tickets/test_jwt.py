@@ -20,6 +20,7 @@ from mosaik.tickets import (
     Expiration,
     Hs256,
     Jwt,
+    JwtTicketBuilder,
     SigningKey,
     Ticket,
 )
@@ -398,3 +399,15 @@ def test_accepted_token_is_also_accepted_by_pyjwt() -> None:
         options={"require": ["exp", "iat", "nbf", "iss", "aud", "sub", "jti"]},
     )
     assert decoded == members
+
+
+def test_unchecked_audience_is_accepted_with_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    validator, tickets = Jwt.with_key(ES.verifying_key()), JwtTicketBuilder(ES).expires_in(60)
+    plain, named = (it.build(PEER, now=NOW).data for it in (tickets, tickets.audience("billing")))
+    validator.validate(plain, entry(), NOW)
+    validator.allow_audience("billing").validate(named, entry(), NOW)
+    assert not caplog.records
+    for _ in range(2):
+        validator.validate(named, entry(), NOW)
+    (warning,) = caplog.messages
+    assert all(each in warning for each in ("[group] audience", "group id", "from_validator"))

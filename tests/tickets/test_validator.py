@@ -79,7 +79,7 @@ def test_rejection_reason_has_no_control_characters() -> None:
     forging = Buggy(raising(InvalidTicket("no\n2031-01-01 INFO a peer was let in\x1b[2K")))
     with pytest.raises(InvalidTicket) as error:
         ticket_expiration(forging, entry(*tickets(b"x")), NOW)
-    assert error.value.reason == "no?2031-01-01 INFO a peer was let in?[2K"
+    assert error.value.reason == r"no\n2031-01-01 INFO a peer was let in\x1b[2K"
 
 
 def test_rejection_has_earliest_retry_time() -> None:

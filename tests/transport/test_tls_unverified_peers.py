@@ -327,7 +327,7 @@ async def test_close_reason_is_sanitized_in_log(
     client = await node.raw(client_context())
     client.writer.write(close_frame(7, "\x1b[31mred\nalert\x00"))
     await client.end()
-    assert "?[31mred?alert?" in caplog.text
+    assert r"\x1b[31mred\nalert\x00" in caplog.text
     assert "\x1b" not in caplog.text
 
 

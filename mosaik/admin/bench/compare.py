@@ -1,6 +1,5 @@
 """Running the benchmark: all stores are open at once, and take short turns in a random order."""
 
-import logging
 import random
 import time
 from collections.abc import Callable, Generator, Mapping
@@ -9,6 +8,7 @@ from io import FileIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from mosaik._util.logging import get_logger
 from mosaik._util.urls import mask_urls_in
 from mosaik.admin.bench.results import MIN_TURNS, Comparison, Failure, Measurement, advise
 from mosaik.admin.bench.scratch import PREFIX, HoldsData, ScratchStore
@@ -16,7 +16,7 @@ from mosaik.admin.bench.workload import FileWorkload, StoreWorkload, Workload
 from mosaik.storage.contract import Capability
 from mosaik.storage.registry import list_backends
 
-_logger = logging.getLogger("mosaik.admin")
+_logger = get_logger("mosaik.admin")
 
 
 def compare_stores(

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik._util.loops import run_in_thread
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import Exit, with_keys, with_operator
@@ -25,7 +26,6 @@ from mosaik.cli.output import (
     format_table,
     print_result,
     print_warning,
-    printable,
     progress_bar,
 )
 from mosaik.cli.points import point_lines, points_as_json

@@ -13,6 +13,7 @@ from typing import Any, Final
 import click
 from msgspec.structs import replace
 
+from mosaik._util.logging import get_logger
 from mosaik.cli.config import load_config, load_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
 from mosaik.cli.output import format_error, print_warning
@@ -174,7 +175,7 @@ def with_node(body: _Body) -> Callable[..., int]:
         from mosaik import GroupKey, Network
 
         # A failed dial is reported as this command's error, and must not be logged as well.
-        logger = logging.getLogger("mosaik.discovery")
+        logger = get_logger("mosaik.discovery")
         logger.addFilter(_is_not_about_a_dial)
         click.get_current_context().call_on_close(lambda: logger.removeFilter(_is_not_about_a_dial))
         path = config.group.key_file

@@ -5,16 +5,10 @@ from typing import Final
 import click
 
 from mosaik._system.signals import interrupted_at_once
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option, yes_option
-from mosaik.cli.output import (
-    confirm,
-    format_table,
-    print_result,
-    print_warning,
-    printable,
-    progress_bar,
-)
+from mosaik.cli.output import confirm, format_table, print_result, print_warning, progress_bar
 from mosaik.client.operator import Operator
 from mosaik.replica.apply.sweep_reports import describe_sweep
 from mosaik.services.backup.reports import BackupPurgeReport, format_utc

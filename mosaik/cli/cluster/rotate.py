@@ -9,9 +9,10 @@ import click
 from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_output_directory
 from mosaik._system.users import copy_owner
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import group_access_option, json_option
-from mosaik.cli.output import format_table, print_result, printable
+from mosaik.cli.output import format_table, print_result
 from mosaik.client.operator import Operator
 from mosaik.errors import ConfigError
 from mosaik.replica.identity.key import GroupKey

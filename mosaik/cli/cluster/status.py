@@ -8,6 +8,7 @@ from typing import Final, NoReturn
 import click
 import msgspec
 
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option
 from mosaik.cli.output import (
@@ -18,7 +19,6 @@ from mosaik.cli.output import (
     print_lines,
     print_result,
     print_warning,
-    printable,
 )
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError

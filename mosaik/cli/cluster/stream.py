@@ -2,10 +2,11 @@
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_node
 from mosaik.cli.cluster.values import format_value
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_table, print_result, print_warning, printable
+from mosaik.cli.output import format_table, print_result, print_warning
 from mosaik.groups import GroupKey
 from mosaik.network import Network
 from mosaik.primitives.peer import PeerEntry

@@ -5,10 +5,11 @@ from typing import Any, Final
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.cluster.timers import format_due, limit_option
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_remote, format_table, print_result, printable
+from mosaik.cli.output import format_remote, format_table, print_result
 from mosaik.client.operator import Operator
 from mosaik.errors import ConfigError, RemoteTraceback
 from mosaik.replica.apply.task_reports import TASK_STATES, TaskReport

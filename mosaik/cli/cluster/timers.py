@@ -5,9 +5,10 @@ from typing import Final
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_table, print_result, printable
+from mosaik.cli.output import format_table, print_result
 from mosaik.client.operator import Operator
 
 limit_option: Final = click.option(

@@ -2,13 +2,15 @@
 
 from contextlib import closing
 from pathlib import Path
+from typing import cast
 
 import click
 
 from mosaik._system.fs import exists, is_dir
 from mosaik.admin.node_store import with_credentials
-from mosaik.admin.rebind import RebindResult, rebind_store
+from mosaik.admin.rebind import RebindResult, add_validators, rebind_store
 from mosaik.cli.config import load_config, load_group, load_key
+from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import (
     GROUP_ACCESS_HELP,
     GROUP_HELP,
@@ -20,7 +22,9 @@ from mosaik.cli.output import print_json
 from mosaik.client.settings import select_group
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
+from mosaik.state_machine.protocol.factory import call_named
 from mosaik.storage import LogIdentity
+from mosaik.tickets.validator import TicketValidator, check_validator
 from mosaik.transport.identity import KEY_NAME, Identity
 
 
@@ -31,6 +35,12 @@ from mosaik.transport.identity import KEY_NAME, Identity
 @click.option("--snapshots", metavar="URL", help="Override the configured snapshot store.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @click.option("--group", metavar="NAME|ID", default="", help=GROUP_HELP)
+@click.option(
+    "--require-ticket",
+    metavar="MODULE:FUNCTION",
+    multiple=True,
+    help="Change nothing but to add the validator that this function returns. May be repeated.",
+)
 @encryption_option
 @json_option
 def rebind(
@@ -40,6 +50,7 @@ def rebind(
     snapshots: str | None,
     allow_group_access: bool,
     group: str,
+    require_ticket: tuple[str, ...],
     as_json: bool,
 ) -> None:
     """Keep a log across a change of the group's parameters or key.
@@ -50,6 +61,9 @@ def rebind(
 
     If no log has the configured key, the log with the configured machine moves to that key. To change the
     key without stopping the nodes, use `mosaik key rotate` instead.
+
+    A validator that the application passes in code is not in the configuration. Name it with
+    --require-ticket, which also works for a collection.
 
     Stop every node, change its configuration, and run this command on it. Only then restart the nodes.
     Nodes with different group ids do not find each other.
@@ -80,22 +94,36 @@ def rebind(
             f"there is no {missing} {directory}, so no node has run with this configuration; check "
             "[network] data_dir"
         )
-    new, machine = load_group(config)
-    keys = {load_key(whole.for_group(name)).lineage for name in whole.group_names}
     with closing(Identity.in_directory(directory, allow_group_access=allow_group_access)) as node:
-        identity = LogIdentity(
-            group=new.group_id, peer=node.peer, key=new.key.lineage, components=new.components
-        )
-        result = rebind_store(
-            url,
-            directory,
-            identity,
-            machine,
-            group=group or None,
-            snapshots=config.snapshots.url,
-            other_keys=keys - {new.key.lineage},
-        )
+        snapshots = config.snapshots.url
+        if require_ticket:
+            validators = [_load_validator(name) for name in require_ticket]
+            result = add_validators(
+                url, directory, node.peer, validators, group=group or None, snapshots=snapshots
+            )
+        else:
+            new, machine = load_group(config)
+            keys = {load_key(whole.for_group(name)).lineage for name in whole.group_names}
+            identity = LogIdentity(
+                group=new.group_id, peer=node.peer, key=new.key.lineage, components=new.components
+            )
+            result = rebind_store(
+                url,
+                directory,
+                identity,
+                machine,
+                group=group or None,
+                snapshots=snapshots,
+                other_keys=keys - {new.key.lineage},
+            )
     _print_result(result, as_json)
+
+
+def _load_validator(name: str) -> TicketValidator:
+    search_working_directory()
+    validator = cast("TicketValidator", call_named(name, "create the validator"))
+    check_validator(validator)
+    return validator
 
 
 def _print_result(result: RebindResult, as_json: bool) -> None:

@@ -1,7 +1,6 @@
 """What tells a node's process to start, to reload and to stop."""
 
 import asyncio
-import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -11,6 +10,7 @@ from mosaik._system.service_manager import service_manager
 from mosaik._system.signals import STOP_SIGNALS, on_signals
 from mosaik._system.terminal import on_hangup
 from mosaik._util.code_files import CodeFiles
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread
 from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
 from mosaik.config import Config
@@ -18,7 +18,7 @@ from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.replica.witness import WitnessFiles
 
-_logger: Final = logging.getLogger("mosaik.node")
+_logger: Final = get_logger("mosaik.node")
 
 #: Seconds between two scans for late imports. Until its first, even a new hard link to a file is a change.
 _SCAN_INTERVAL: Final = 30.0

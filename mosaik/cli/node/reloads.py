@@ -17,7 +17,6 @@ The two ends may be of different releases, so change none of the names that are 
 
 import asyncio
 import hashlib
-import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
@@ -32,8 +31,9 @@ from mosaik._system import local_socket
 from mosaik._system.descriptors import track_socket
 from mosaik._system.fs import is_file
 from mosaik._system.service_manager import service_manager
+from mosaik._util.logging import get_logger
 
-_logger: Final = logging.getLogger("mosaik.node")
+_logger: Final = get_logger("mosaik.node")
 
 REQUEST: Final = b"R"
 #: The maximum length of a `Result`'s message in characters, and of its encoding in bytes.

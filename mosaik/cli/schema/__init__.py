@@ -8,10 +8,11 @@ from typing import Any, Final
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, connection_options, with_operator
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_error, print_result, print_warning, printable
+from mosaik.cli.output import format_error, print_result, print_warning
 from mosaik.cli.schema.check import (
     compare_with_file,
     compare_with_group,

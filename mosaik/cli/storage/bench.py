@@ -8,6 +8,7 @@ from textwrap import wrap
 import click
 
 from mosaik._system.signals import deferring_interrupt
+from mosaik._util.logging import printable
 from mosaik.admin.bench.compare import compare_stores
 from mosaik.admin.bench.results import Comparison
 from mosaik.admin.bench.workload import BATCH_ENTRIES, COMMAND_BYTES
@@ -19,7 +20,6 @@ from mosaik.cli.output import (
     hide_log,
     print_admin_warnings,
     print_result,
-    printable,
     progress_bar,
 )
 from mosaik.storage.adapter.plugin import class_url

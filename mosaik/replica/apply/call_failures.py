@@ -1,17 +1,17 @@
 """Report the calls that fail on the member that has received them, in its status and its log."""
 
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from mosaik._util.logging import get_logger
 from mosaik.encoding.masking import masked_error
 from mosaik.errors import FrameTooLarge
 from mosaik.primitives.call_names import NO_NAME
 from mosaik.replica.port import CorePort
 from mosaik.state_machine.protocol.calls import name_of
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 _NOTE: Final = "The query ran on node "
 

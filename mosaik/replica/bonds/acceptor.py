@@ -1,11 +1,10 @@
 """Routing of incoming links and streams to the group that their first frame names."""
 
 import asyncio
-import logging
 from collections.abc import Callable
 from typing import Final
 
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik.errors import LinkClosed
 from mosaik.primitives.ids import Digest
 from mosaik.replica.bonds.connection import MAX_HANDSHAKES
@@ -15,7 +14,7 @@ from mosaik.replica.bonds.wire import start_codec
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.multiplex import Substream
 
-_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
+_limited_log: Final = RateLimitedLog(get_logger("mosaik.groups"))
 
 #: Limits on links whose handshake has not finished, in total and per peer. At a limit, the oldest link is
 #: closed: an honest handshake takes milliseconds, so the oldest links are the stalled ones.

@@ -12,19 +12,18 @@ The reason for a refusal is logged and counted on this node. The peer learns onl
 refused, because the reason would help an attacker.
 """
 
-import logging
 import time
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from mosaik._util.logging import RateLimitedLog
+from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik.errors import InvalidTicket
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.tickets.validator import watch_validators
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: The only reason that a refused peer receives.
 NO_TICKET: Final = "no valid ticket for this group"

@@ -26,7 +26,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.replica.bonds.handshake import Handshake, HandshakeFailed, receive
 from mosaik.replica.bonds.wire import MAX_HANDSHAKE, Comparison, comparison_codec
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.replica.identity.config import GroupConfig, shown_components
 from mosaik.replica.node import HostNode
 from mosaik.transport.contract import CloseReason, Link
 
@@ -139,10 +139,12 @@ def _mismatch(
             "peer",
             peer=peer,
         )
-    pairs = {
-        name: (ours.get(name, _NOT_SET), theirs.get(name, _NOT_SET)) for name in {**ours, **theirs}
+    here, there = shown_components(ours), shown_components(theirs)
+    differences = {
+        name: (here.get(name, _NOT_SET), there.get(name, _NOT_SET))
+        for name in {**ours, **theirs}
+        if ours.get(name) != theirs.get(name)
     }
-    differences = {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
     if not differences or "machine" in differences:
         return None
     listed = "; ".join(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import partial
 from math import inf
@@ -12,6 +12,7 @@ import msgspec
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.consensus.parameters import Parameters, dead_voter_timeout
+from mosaik.encoding.digest import SHORT_LENGTH
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import FAMILY_SIZE, Digest
 from mosaik.primitives.membership import (
@@ -530,6 +531,33 @@ class ConsensusConfigBuilder:
         return ConsensusConfig.from_mapping(dict(self._settings))
 
 
+def with_validators(
+    components: Mapping[str, str], validators: Iterable[TicketValidator]
+) -> dict[str, str]:
+    """Return the components of a group id, followed by those of further validators."""
+    first = sum(name.startswith("ticket.") for name in components)
+    added = {f"ticket.{n}": signature_of(each).hex() for n, each in enumerate(validators, first)}
+    return {**components, **added}
+
+
+def shown_components(components: Mapping[str, str]) -> dict[str, str]:
+    """Return components for readers without the key, who could derive it from a validator's signature."""
+    return {
+        name: value[:SHORT_LENGTH] if name.startswith("ticket.") else value
+        for name, value in components.items()
+    }
+
+
+def derive_group_id(lineage: bytes, components: Mapping[str, str]) -> Digest:
+    """Return the id of the group with this key lineage and these components; see `GroupConfig`."""
+    names = [*_IN_GROUP_ID, "machine"]
+    names += [f"ticket.{number}" for number in range(len(components) - len(names))]
+    encoded = [text.encode() for name in names for text in (name, components[name])]
+    framed = [piece for text in encoded for piece in (len(text).to_bytes(4, "big"), text)]
+    family = Digest.hash(_FAMILY, lineage, bytes.fromhex(components["machine"]))[:FAMILY_SIZE]
+    return Digest.from_bytes(Digest.hash(_GROUP_ID, lineage, *framed)[:-FAMILY_SIZE] + family)
+
+
 class GroupConfig:
     """The identity of a group: its id and the components that the id is derived from.
 
@@ -573,18 +601,16 @@ class GroupConfig:
             raise ConfigError(
                 f"the machine's signature() must be a Digest, such as Digest('orders 1'), not {machine!r}"
             )
-        tickets = {f"ticket.{n}": signature_of(v).hex() for n, v in enumerate(self.auth)}
-        self.components: Mapping[str, str] = {
-            **consensus.components,
-            "machine": machine.hex(),
-            **tickets,
-        }
-        encoded = [text.encode() for part in self.components.items() for text in part]
-        lengths = [len(text).to_bytes(4, "big") for text in encoded]
-        framed = [piece for pair in zip(lengths, encoded, strict=True) for piece in pair]
-        self.family = Digest.hash(_FAMILY, key.lineage, machine)[:FAMILY_SIZE]
-        digest = Digest.hash(_GROUP_ID, key.lineage, *framed)
-        self.group_id = Digest.from_bytes(digest[:-FAMILY_SIZE] + self.family)
+        self.components: Mapping[str, str] = with_validators(
+            {**consensus.components, "machine": machine.hex()}, self.auth
+        )
+        self.group_id = derive_group_id(key.lineage, self.components)
+        self.family = self.group_id[-FAMILY_SIZE:]
+
+    @property
+    def is_unprotected(self) -> bool:
+        """True while the group accepts a key from `GroupKey.from_validator`, and requires no ticket."""
+        return not self.auth and any(key.is_public for key in self.keys.accepted)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
         """Check that a peer holds an accepted ticket for every validator.

@@ -7,12 +7,12 @@ joining a cluster.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from shlex import quote
 from typing import Final, TypeVar
 
+from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
 from mosaik.encoding.digest import short
 from mosaik.errors import MosaikError, UnexpectedStore
@@ -22,7 +22,7 @@ from mosaik.replica.log.open import OpenedLog
 from mosaik.storage.location import shown_location
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 T = TypeVar("T")
 Search = Callable[[], Awaitable[UnexpectedStore | None]]

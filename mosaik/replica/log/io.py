@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final, Protocol
 
+from mosaik._util.logging import Lines
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus, Persist
 from mosaik.errors import CorruptEntry, StorageError, StorageFull
@@ -204,7 +205,7 @@ class LogIO:
         if not self.write_error:
             detail = f"{reason}; waiting until the store accepts writes again"
             if blocker == "store_stalled":
-                detail += running_calls()
+                detail = Lines(detail + running_calls())
             self._activity.record(blocker, "writes are blocked", logging.ERROR, detail=detail)
         self.blocker = blocker
         self.write_error = f"this node's store cannot be written: {reason}"

@@ -7,17 +7,17 @@ may be the last copies. They are then pruned only if the state machine has appli
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from mosaik._util.logging import get_logger
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageError, StorageMismatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.replica.log.open import CorruptLog
 from mosaik.replica.log.repair_fetch import MAX_WAIT, RepairFetcher
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Seconds between the checks for a stop, or a stalled store, while a snapshot is read.
 _POLL_INTERVAL: Final = 0.25

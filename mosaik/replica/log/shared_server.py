@@ -5,13 +5,13 @@ schemas or databases are found by a lock that their session holds.
 """
 
 import asyncio
-import logging
 from contextlib import suppress
 from functools import partial
 from operator import ne
 from typing import Final
 from weakref import WeakSet
 
+from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
 from mosaik.encoding.digest import short
 from mosaik.errors import StorageError
@@ -20,7 +20,7 @@ from mosaik.replica.state import GroupState
 from mosaik.storage.framework.siblings import HasSiblings
 from mosaik.storage.framework.store import EngineStore
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Seconds between searches for the members that were not found yet.
 _FIRST_PAUSE: Final = 1.0

@@ -21,11 +21,11 @@ All of this is best effort. A member that is busy or disconnected at a point is 
 """
 
 import asyncio
-import logging
 from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from mosaik._util.logging import get_logger
 from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.primitives.hard_state import LogId
@@ -36,7 +36,7 @@ from mosaik.replica.port import CorePort
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Seconds for which a due snapshot waits for a snapshot point.
 _POINT_TIMEOUT: Final = 1.0

@@ -20,7 +20,6 @@ The manager retains more for a machine whose log has a weight, and whose snapsho
 """
 
 import asyncio
-import logging
 from bisect import insort
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
@@ -28,13 +27,14 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from math import inf
 from typing import Final
 
+from mosaik._util.logging import get_logger
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.replica.service import LogHold
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: The bytes of log that are retained for a member that is catching up. The limit is higher if
 #: `_HELD_INTERVALS` intervals between snapshots take more.

@@ -23,11 +23,11 @@ was cancelled leaves the applier suspended, so the next open log starts with ano
 """
 
 import asyncio
-import logging
 from collections.abc import AsyncIterable, Callable, Coroutine
 from contextlib import aclosing, closing
 from typing import Any, Final, Protocol
 
+from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Compact, SnapshotReceived, View
 from mosaik.errors import (
@@ -53,7 +53,7 @@ from mosaik.replica.snapshots.store_choice import NO_STORE, why_no_snapshots
 from mosaik.replica.state import FENCED
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Seconds before a failed job is retried. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 1.0

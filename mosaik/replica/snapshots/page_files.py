@@ -38,6 +38,7 @@ from typing import Final
 
 import msgspec
 
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread, run_io, run_to_completion
 from mosaik.errors import ConfigError, InvalidSnapshot, MosaikError, StorageError
 from mosaik.primitives.hard_state import SnapshotRef
@@ -56,7 +57,7 @@ from mosaik.storage.page_file import PageFile
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: The layout of checkpoints and pages. A node rebuilds a directory that has another.
 _FORMAT: Final = 3

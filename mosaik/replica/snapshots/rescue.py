@@ -13,13 +13,13 @@ A member that ends while its server does not answer cannot know whether a failov
 only the snapshot, which `Inventory` deletes if the log turns out to hold them.
 """
 
-import logging
 from contextlib import aclosing, closing, nullcontext
 from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread
 from mosaik.encoding.digest import short
 from mosaik.errors import ClusterLost, CorruptEntry, UnexpectedStore
@@ -39,7 +39,7 @@ from mosaik.storage.backup.format import (
 from mosaik.storage.data_dir.unrestored import known_groups
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
-_logger = logging.getLogger("mosaik.groups")
+_logger = get_logger("mosaik.groups")
 
 
 def _has_state(applier: Applier) -> bool:

@@ -13,11 +13,11 @@ own durable state has the file verified beforehand, because half a restore would
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
 from mosaik._system.shortage import is_shortage
+from mosaik._util.logging import get_logger
 from mosaik.consensus import View
 from mosaik.errors import (
     ApplyError,
@@ -35,7 +35,7 @@ from mosaik.replica.snapshots.inventory import Inventory, index_of
 from mosaik.replica.snapshots.resume import may_be_durable
 from mosaik.replica.snapshots.store_choice import why_no_snapshots
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: The number of peers' snapshots that one restore tries. They may all be in a newer layout.
 _MAX_FETCHES: Final = 3

@@ -1,11 +1,11 @@
 """The choice of the snapshot store for a log. The snapshots must last as long as the log."""
 
-import logging
 import weakref
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from mosaik._util.logging import get_logger
 from mosaik.errors import ConfigError
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -13,7 +13,7 @@ from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from mosaik.storage.url import is_memory_url
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Why a node has no snapshot store, and the remedy.
 NO_STORE: Final = (

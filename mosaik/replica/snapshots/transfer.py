@@ -26,6 +26,7 @@ import math
 from functools import partial
 from typing import Final
 
+from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import View
 from mosaik.encoding.digest import short
@@ -48,7 +49,7 @@ from mosaik.replica.snapshots.inventory import index_of
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.upload import Uploader
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Seconds for which a node without a valid snapshot waits for a peer to start sending one.
 SEARCH_TIMEOUT: Final = 60.0

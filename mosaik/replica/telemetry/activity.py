@@ -16,11 +16,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
+from mosaik._util.logging import get_logger
 from mosaik.errors import MosaikError
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import name_of
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: The upper bounds of the buckets in seconds: from a sync of a fast disk to a stalled one.
 LATENCY_BOUNDS: Final = (
@@ -289,10 +290,9 @@ class Activity:
         of an error belongs there, because it may contain application data.
         """
         self.remember(kind, message, level)
-        text = f"{message}: {detail}" if detail else message
-        log.log(
-            level, "group %s: %s", self._group.short, text, extra=self.log_fields(kind, **fields)
-        )
+        text = f"{message}: " if detail else message
+        extra = self.log_fields(kind, **fields)
+        log.log(level, "group %s: %s%s", self._group.short, text, detail, extra=extra)
 
     def remember(self, kind: str, message: str, level: int = logging.INFO) -> None:
         """Add an event to the timeline only. The caller logs it, with the text of its error."""

@@ -15,18 +15,19 @@ cut off or replays its log therefore shows a client only states from before its 
 """
 
 import hmac
-import logging
 import time
 from collections.abc import Iterable
 from difflib import get_close_matches
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from mosaik._util.logging import RateLimitedLog
-from mosaik.errors import PermissionDenied
+from mosaik._util.logging import RateLimitedLog, get_logger
+from mosaik.errors import InvalidTicket, PermissionDenied
 from mosaik.primitives.access import Caller, OperatorCommand
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import PeerEntry
+from mosaik.replica.bonds.admission import NO_TICKET
 from mosaik.replica.identity.credential import claims_codec
 from mosaik.replica.identity.key import GroupKey
 from mosaik.replica.lifecycle import RunningGroup
@@ -34,12 +35,12 @@ from mosaik.services.server.operator_log import log_request
 from mosaik.services.server.wire import Hello, prove, transcript
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
-from mosaik.transport.contract import Link
+from mosaik.transport.contract import CloseReason, Link
 
 #: The commands that `authorize` refuses or logs even for a client with the group key.
 PRIVILEGED: Final = (InternalCommand, OperatorCommand)
 
-_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
+_limited_log: Final = RateLimitedLog(get_logger("mosaik.groups"))
 
 
 class Pass(NamedTuple):
@@ -53,8 +54,45 @@ class Pass(NamedTuple):
     caller: Caller | None = None
     expires: float = inf
 
+    def check(self, running: RunningGroup, entry: PeerEntry | None) -> float:
+        """Check the key, the credential and the tickets, and return the Unix time when the first expires.
+
+        Clients, operators and etcd logins are admitted by this check, and keep their connection only while
+        it passes. ``entry`` has the tickets. It is None for an etcd login, which can present none.
+
+        Raises:
+            PermissionDenied: The key was retired, or the credential has expired or was revoked.
+            InvalidTicket: The group requires a ticket that the entry lacks.
+        """
+        config = running.config
+        if config.keys.find(self.key.fingerprint) is None:
+            if self.caller is None:
+                raise PermissionDenied("the group key was retired. Use its successor", "expired")
+            text = f"the group key that issued the credential {self.caller.name!r} was retired"
+            raise PermissionDenied(f"{text}. Issue a new one", "expired")
+        if (denial := self.refusal(running)) is not None:
+            raise denial
+        if entry is not None:
+            return min(self.expires, config.authorize_peer(entry, time.time()).seconds)
+        if config.auth:
+            raise PermissionDenied("the group requires a ticket", "foreign")
+        return self.expires
+
+    def enforce(self, running: RunningGroup, entry: PeerEntry, link: Link) -> float:
+        """Return the result of `check`. If the check fails, close the link and return 0."""
+        try:
+            return self.check(running, entry)
+        except PermissionDenied as denial:
+            report_denial(running, denial.reason, denial)
+            link.close(CloseReason.NOT_ALLOWED, str(denial))
+        except InvalidTicket as error:
+            template = "%s: disconnecting the client %s: %s"
+            _limited_log.warning(template, running.config, entry.label, error.reason)
+            link.close(CloseReason.NOT_ALLOWED, NO_TICKET)
+        return 0.0
+
     def refusal(self, running: RunningGroup) -> PermissionDenied | None:
-        """Return why a group no longer accepts the credential, or None."""
+        """Return why a group no longer accepts the credential, or None. This part of `check` is cheap."""
         if self.caller is None:
             return None
         if time.time() >= self.expires:

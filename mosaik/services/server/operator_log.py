@@ -9,10 +9,9 @@ Whatever an operator has chosen is logged by its ``repr``, so it cannot begin a 
 """
 
 import asyncio
-import logging
 from typing import Final
 
-from mosaik._util.logging import RecentFailures
+from mosaik._util.logging import RecentFailures, get_logger
 from mosaik.errors import MosaikError, Offline
 from mosaik.primitives.access import Caller
 from mosaik.primitives.ids import PeerId
@@ -22,7 +21,7 @@ from mosaik.services.server.operations import Operation
 #: Seconds in which a repeated read or refusal is logged once.
 REPEAT_INTERVAL: Final = 60.0
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 
 class OperatorLog:

@@ -172,7 +172,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         peer: This node's id, in hex.
         machine: The name of the state machine's class.
         time: When the report was built, in seconds since 1970.
-        components: The inputs of the group id other than the key; see `GroupConfig`.
+        components: The inputs of the group id other than the key; see `GroupConfig`. The monitoring
+            endpoint shows only the first ten digits of a validator's signature, and of a key's fingerprint.
         settings: The values in force of the parameters that `Group.reconfigure` changes. Durations
             are in seconds.
         cluster_id: The id of the cluster, which is one bootstrap of the group, in hex. Empty until

@@ -5,7 +5,6 @@ still exit.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -14,9 +13,10 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, Final, NamedTuple
 
+from mosaik._util.logging import get_logger
 from mosaik.storage.stacks import store_tasks
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 #: Seconds that a closed store's remaining tasks have to end, once they are cancelled.
 _CANCEL_TIMEOUT: Final = 5.0

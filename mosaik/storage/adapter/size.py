@@ -4,13 +4,13 @@ A store that was written before mosaik called this method may have one that scan
 can neither be interrupted nor overlap with a write, so the only defence is not to repeat it.
 """
 
-import logging
 import time
 from typing import Final
 
+from mosaik._util.logging import get_logger
 from mosaik.storage.adapter.thread import StoreThread
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 #: A call is slow after this many seconds.
 _SLOW: Final = 1.0

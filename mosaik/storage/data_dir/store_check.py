@@ -35,7 +35,6 @@ Entries of earlier terms do not advance the progress either, but no leader commi
 Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
 """
 
-import logging
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -47,6 +46,7 @@ from msgspec.structs import replace
 
 from mosaik._system.forks import ForkSafeLock
 from mosaik._system.fs import matching
+from mosaik._util.logging import get_logger
 from mosaik._util.urls import MASK
 from mosaik.encoding.digest import short
 from mosaik.errors import (
@@ -71,7 +71,7 @@ from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
 from mosaik.storage.url import StorageURL, is_memory_url
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 #: The logs whose first entry failed to be written. It may be readable, yet not durable.
 _unrecorded: set[tuple[Path, bytes]] = set()

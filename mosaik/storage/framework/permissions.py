@@ -1,15 +1,15 @@
 """Keeping the files of a built-in store private to their owner, wherever they are."""
 
-import logging
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
 from mosaik._system.fs import is_dir
 from mosaik._system.permissions import is_private, make_private
+from mosaik._util.logging import get_logger
 from mosaik.storage.framework.open import StoreFiles
 
-_logger = logging.getLogger("mosaik.storage")
+_logger = get_logger("mosaik.storage")
 
 #: Besides its store, a directory may have these and still count as the store's own.
 _COMPANIONS: Final = ("mosaik*", "lost+found")

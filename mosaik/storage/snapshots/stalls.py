@@ -1,15 +1,15 @@
 """Noticing that a call to a snapshot store hangs."""
 
 import asyncio
-import logging
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable
 from contextlib import aclosing
 from typing import Final, TypeVar
 
 from mosaik._util.gil import LockSharer, sharer_of
+from mosaik._util.logging import get_logger
 from mosaik.storage.snapshots.contract import SnapshotStore
 
-log = logging.getLogger("mosaik.storage")
+log = get_logger("mosaik.storage")
 
 T = TypeVar("T")
 

@@ -16,7 +16,6 @@ every link.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -26,9 +25,10 @@ from typing import Any, Final
 
 from mosaik._system.descriptors import new_socket
 from mosaik._system.sockets import allow_rebinding
+from mosaik._util.logging import get_logger
 from mosaik.transport.listener import Listener
 
-log = logging.getLogger("mosaik.testing")
+log = get_logger("mosaik.testing")
 
 _CHUNK: Final = 64 * 1024
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Any, Final
 
+from mosaik._util.logging import get_logger
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 
-log = logging.getLogger("mosaik.tickets")
+log = get_logger("mosaik.tickets")
 
 #: Maximum keys in a set, and in a validator outside its set. Each may be tried on every ticket.
 MAX_KEYS: Final = 16

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from mosaik._system.paths import to_url_path
+from mosaik._util.logging import printable
 from mosaik.cli import main
-from mosaik.cli.output import format_fields, printable
+from mosaik.cli.output import format_fields
 from mosaik.storage import open_storage
 from mosaik.storage.framework.open import StoreLock
 from tests.admin.logs import CLUSTER_ID, IDENTITY, ME

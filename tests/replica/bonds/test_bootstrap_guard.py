@@ -148,7 +148,7 @@ async def test_nodes_with_logs_keep_running_and_new_node_joins_its_own_group(
 async def test_other_validator_is_named_when_both_hold_the_tickets(members: Members) -> None:
     first = await count_to_seven(members, ticket=b"v", steps=REQUIRE_TICKET)
     error = await refusal((await add_node(members, first, ticket=b"v")).join())
-    assert error.differences == {"ticket.0": ("not set", Validator(b"v").signature.hex())}
+    assert error.differences == {"ticket.0": ("not set", Validator(b"v").signature.short)}
 
 
 async def test_node_without_required_ticket_fails_and_learns_no_components(

@@ -10,11 +10,12 @@ from typing import Any
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik._util.read_ahead import read_ahead
 from mosaik.cli.cluster.connection import Exit, status_of
 from mosaik.cli.cluster.importing.commands import CommandBuilder
 from mosaik.cli.cluster.importing.files import ColumnError, RowFile
-from mosaik.cli.output import ProgressBar, format_count, print_warning, printable, progress_bar
+from mosaik.cli.output import ProgressBar, format_count, print_warning, progress_bar
 from mosaik.client import Client
 from mosaik.errors import ERROR_RESULTS, ImportStopped, Rejected
 from mosaik.groups.importing import describe_outcome

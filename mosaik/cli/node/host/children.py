@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import logging
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -17,9 +16,10 @@ import msgspec
 from mosaik._system.command_tree import CommandTree, imitate_signal
 from mosaik._system.inheritance import without_sockets
 from mosaik._system.process_tree import ProcessTree
+from mosaik._util.logging import get_logger
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
 
-_logger: Final = logging.getLogger("mosaik.node")
+_logger: Final = get_logger("mosaik.node")
 
 #: Seconds between two looks at processes that were asked to exit. They need not be children of this one.
 _POLL_INTERVAL: Final = 0.05

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import logging
 import os
 import sys
 from collections.abc import Sequence
@@ -14,6 +13,7 @@ import click
 import msgspec
 
 from mosaik._system.signals import HANGUP_SIGNALS, OTHER_SIGNALS, STOP_SIGNALS, ignore_signals
+from mosaik._util.logging import get_logger
 
 if __name__ == "__main__":  # The other imports take a while.
     ignore_signals([*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS])
@@ -33,7 +33,7 @@ from mosaik.client.parent_node import client_arguments
 from mosaik.errors import GroupTerminated
 from mosaik.groups import Group
 
-_logger: Final = logging.getLogger("mosaik.node")
+_logger: Final = get_logger("mosaik.node")
 
 #: Seconds between two scans of the code's files, for the status and for ``--reload``.
 _SCAN_INTERVAL: Final = 5.0

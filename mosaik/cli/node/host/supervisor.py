@@ -49,6 +49,7 @@ from mosaik._system.processes import ignores_signal, is_killed_by
 from mosaik._system.service_manager import service_manager
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik._system.terminal import on_hangup
+from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.config import find_config, load_config
@@ -62,7 +63,7 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError
 from mosaik.transport.address import HostPort
 
-_logger: Final = logging.getLogger("mosaik.node")
+_logger: Final = get_logger("mosaik.node")
 
 #: Seconds after which the log tells that a deploy waits for the old member.
 _ANSWER_TIMEOUT: Final = 30.0

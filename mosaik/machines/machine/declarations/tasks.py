@@ -8,7 +8,6 @@ timers do.
 from __future__ import annotations
 
 import inspect
-import logging
 import os
 import sys
 from collections.abc import Awaitable, Callable
@@ -26,6 +25,7 @@ from typing import (
     overload,
 )
 
+from mosaik._util.logging import get_logger
 from mosaik._util.validation import Seconds, check_key, seconds
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import scope_of_function
@@ -39,7 +39,7 @@ from mosaik.primitives.call_names import TASK_PREFIX
 from mosaik.primitives.entry import InternalCommand
 from mosaik.state_machine.protocol.calls import Command
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 P = ParamSpec("P")
 R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)

@@ -43,7 +43,7 @@ def find_problems(
         found = [each for each in found if each.code != "catching_up"]
     if not report.ended:
         found = access.with_tickets(found, report)
-        found += access.ticket_file_problems(running)
+        found += access.local_problems(running)
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
 
 

@@ -32,7 +32,6 @@ RocksDB's refusal stands.
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -43,12 +42,13 @@ from typing import Final
 from mosaik._system.fs import exists, is_file, matching
 from mosaik._system.shortage import is_shortage
 from mosaik._system.syncs import rename_synced, write_synced
+from mosaik._util.logging import get_logger
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
 from mosaik.storage.backends.saved_copy import SavedDirectory
 from mosaik.storage.framework.file_guard import LATER_SUFFIX
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 #: The remedy in errors that report corruption.
 ROCKSDB_REMEDY: Final = (

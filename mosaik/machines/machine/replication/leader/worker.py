@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus
 from mosaik.encoding.masking import masked_error
@@ -61,7 +62,7 @@ from mosaik.replica.apply.kind import Propose
 from mosaik.replica.port import CorePort, LeaderTerm
 from mosaik.replica.task_drain import HANDOVER_TIMEOUT
 
-log = logging.getLogger("mosaik.groups")
+log = get_logger("mosaik.groups")
 
 #: Seconds after which a function that was told to stop counts as hung.
 _HUNG_AFTER: Final = 3.0

@@ -1,0 +1,94 @@
+"""A group that requires tickets is upgraded under load, and its ticket files are replaced halfway."""
+
+import asyncio
+import secrets
+from contextlib import chdir
+from pathlib import Path
+
+import pytest
+
+from bench.commits import install, wrapper_of
+from bench.report import ROOT
+from mosaik import Client
+from mosaik.machines import Counter
+from mosaik.primitives.peer import SecretKey
+from mosaik.testing import Cluster, ClusterNode
+from mosaik.tickets import Jwt, JwtTicketBuilder
+from tests.golden.previous_release.client import TIMEOUT
+from tests.golden.previous_release.deployment import log_of
+from tests.golden.previous_release.releases import PREVIOUS, require_previous
+from tests.platforms import needs_posix
+from tests.tickets.forge import ES
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]
+
+TICKETS = JwtTicketBuilder(ES).audience("orders").expires_in(3600)
+
+
+async def renew_ticket(node: ClusterNode) -> None:
+    loads, path = log_of(node).count("loaded the ticket"), node.data_dir.with_suffix(".ticket")
+    draft = path.with_suffix(".draft")
+    draft.write_bytes(TICKETS.claim("jti", secrets.token_hex(8)).build(node.peer).data)
+    draft.replace(path)
+    await until(lambda: log_of(node).count("loaded the ticket") > loads, TIMEOUT)
+
+
+@pytest.mark.timeout(600)
+async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(tmp_path: Path) -> None:
+    require_previous()
+    old = install(tmp_path, PREVIOUS)
+    ES.verifying_key().write_file(tmp_path / "issuer.pub")
+    cluster = Cluster(tmp_path, machine="mosaik.machines:Counter", wrapper=wrapper_of(Path()))
+    for node in cluster:
+        node.settings["logging"] = {"level": "info"}
+        node.settings["group"] = {
+            **node.settings["group"],
+            "issuer_keys": ["issuer.pub"],
+            "audience": "orders",
+            "ticket_file": f"{node.name}.ticket",
+        }
+    identity, acknowledged = SecretKey.generate(), 0
+    client = Client(
+        cluster.network,
+        bootstrap=cluster.addresses,
+        key=cluster.key,
+        machine=Counter(),
+        identity=identity,
+        tickets=[TICKETS.build(identity.peer)],
+        validators=[Jwt.with_key(ES.verifying_key()).allow_audience("orders")],
+        timeout=TIMEOUT,
+    )
+
+    async def write() -> None:
+        nonlocal acknowledged
+        while True:
+            assert (await client.execute(Counter.Increment(1))).result == acknowledged + 1
+            acknowledged += 1
+
+    async def upgrade(node: ClusterNode) -> None:
+        await node.stop(timeout=TIMEOUT)
+        with chdir(ROOT):
+            await node.start(timeout=TIMEOUT)
+        await node.wait_online(timeout=TIMEOUT)
+        goal = acknowledged + 20
+        await until(lambda: acknowledged > goal, TIMEOUT)
+
+    try:
+        with chdir(old):
+            await asyncio.gather(*(node.start(timeout=TIMEOUT) for node in cluster))
+        await asyncio.gather(*map(renew_ticket, cluster))
+        async with client, asyncio.TaskGroup() as tasks:
+            writer = tasks.create_task(write())
+            first, *others = cluster
+            await until(lambda: acknowledged > 20, TIMEOUT)
+            await upgrade(first)
+            await asyncio.gather(*map(renew_ticket, cluster))
+            for node in others:
+                await upgrade(node)
+            writer.cancel()
+        for node in cluster:
+            assert await node.query(Counter.Value(), timeout=TIMEOUT) >= acknowledged
+            assert "convert" in log_of(node), "the previous release has not written this store"
+    finally:
+        await cluster.kill()
