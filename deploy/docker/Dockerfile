@@ -5,10 +5,17 @@ FROM python:3.13-slim AS build
 #   --build-arg EXTRAS=cli,monitoring,s3,sql,uvloop
 ARG EXTRAS=all,pydantic
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY migrations migrations
 COPY mosaik mosaik
-RUN python -m venv /opt/mosaik && /opt/mosaik/bin/pip install --no-cache-dir ".[${EXTRAS}]"
+# Install the locked versions, which are the tested ones. The base image's pip may be too old for
+# --build-constraint, so it is replaced first. The lock stays in the image, for images that add packages.
+# hadolint ignore=DL3013
+RUN python -m venv /opt/mosaik \
+    && /opt/mosaik/bin/pip install --no-cache-dir --constraint constraints.txt pip \
+    && /opt/mosaik/bin/pip install --no-cache-dir --constraint constraints.txt \
+        --build-constraint constraints.txt ".[${EXTRAS}]" \
+    && cp constraints.txt /opt/mosaik/constraints.txt
 
 FROM python:3.13-slim
 

@@ -3,9 +3,9 @@
 FROM mosaik:0.15.0.dev0
 
 USER 0
-# Pin these in your own application.
+# mosaik's lock has the versions of these packages. For other packages, add a lock of your own.
 # hadolint ignore=DL3013
-RUN pip install --no-cache-dir fastapi httpx uvicorn
+RUN pip install --no-cache-dir --constraint /opt/mosaik/constraints.txt fastapi httpx uvicorn
 USER 10001:10001
 
 WORKDIR /app

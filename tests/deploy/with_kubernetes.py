@@ -38,7 +38,8 @@ async def test_api_server_accepts_the_manifest_without_a_warning(tmp_path: Path)
 
         async def create(document: Any) -> httpx.Response:
             version, kind = document["apiVersion"], document["kind"].lower()
-            path = f"/{'apis' if '/' in version else 'api'}/{version}/namespaces/test/{kind}s"
+            plural = f"{kind[:-1]}ies" if kind.endswith("y") else f"{kind}s"
+            path = f"/{'apis' if '/' in version else 'api'}/{version}/namespaces/test/{plural}"
             return await api.post(path, json=document, params={"fieldValidation": "Strict"})
 
         await eventually(is_ready, within=300)
