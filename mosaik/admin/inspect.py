@@ -10,6 +10,7 @@ from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
+from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.framework.maintenance import InspectedLog, inspect_log, survey_logs
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
@@ -45,6 +46,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     If the log's metadata is corrupt, only ``group`` and ``corruption`` are set.
 
     Attributes:
+        name: The name of a collection, if the data directory is given and has recorded it.
         key: The lineage of the group key.
         components: The other inputs of the group id.
         cluster_id: The cluster id; empty before bootstrap.
@@ -60,6 +62,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     group: str
+    name: str = ""
     peer: str = ""
     key: str = ""
     components: Mapping[str, str] = {}
@@ -111,12 +114,12 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
     """
     try:
         with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
-            return _store_report(store.shared)
+            return _store_report(store.shared, Manifest(data_dir) if data_dir else None)
     except CorruptEntry as error:
         return StoreReport(url=str(StorageURL.parse(url)), corruption=error.reason)
 
 
-def _store_report(store: EngineStore) -> StoreReport:
+def _store_report(store: EngineStore, manifest: Manifest | None) -> StoreReport:
     description, metadata = store.describe(), store.metadata
     return StoreReport(
         url=description.url,
@@ -126,12 +129,17 @@ def _store_report(store: EngineStore) -> StoreReport:
         size=store.size(),
         capabilities=tuple(sorted(description.capabilities)),
         settings=description.settings,
-        logs=tuple(_log_report(store, group, identity) for group, identity in survey_logs(store)),
+        logs=tuple(
+            _log_report(store, group, identity, manifest) for group, identity in survey_logs(store)
+        ),
     )
 
 
 def _log_report(
-    store: EngineStore, group: bytes, identity: LogIdentity | CorruptEntry
+    store: EngineStore,
+    group: bytes,
+    identity: LogIdentity | CorruptEntry,
+    manifest: Manifest | None,
 ) -> StoredLogReport:
     if isinstance(identity, CorruptEntry):
         return StoredLogReport(group=group.hex(), corruption=identity.reason)
@@ -139,6 +147,7 @@ def _log_report(
     log, hard_state = inspected.log, inspected.log.hard_state
     return StoredLogReport(
         group=group.hex(),
+        name=manifest.name(identity) if manifest else "",
         peer=identity.peer.hex(),
         key=identity.key.hex(),
         components=identity.components,

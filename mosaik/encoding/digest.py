@@ -77,3 +77,8 @@ class Digest(bytes):
 def short(identifier: bytes) -> str:
     """Return the first five bytes of an identifier in hexadecimal, for logs and tables."""
     return identifier[:5].hex()
+
+
+def describe_group(group: bytes, name: str = "") -> str:
+    """Return the words for a group in a message: its short id, and its name if it has one."""
+    return f"group {short(group)} ({name})" if name else f"group {short(group)}"

@@ -32,7 +32,7 @@ from mosaik.cli.points import point_lines, points_as_json
 from mosaik.client.node_backup import BackupSummary, back_up_groups, summarize
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
-from mosaik.encoding.digest import short
+from mosaik.encoding.digest import describe_group, short
 from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.primitives.encryption import Keys, read_keys, using_keys
 from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
@@ -69,7 +69,8 @@ async def inspect(operator: Operator, peer: str, as_json: bool) -> int:
     """
     report = await operator.status(peer)
     details = format_fields((name, printable(str(value))) for name, value in _details(report))
-    title = f"node {report.peer[:10]} of group {report.group[:10]}"
+    group = describe_group(bytes.fromhex(report.group), printable(report.name))
+    title = f"node {report.peer[:10]} of {group}"
     lines = [title, *details, "", *format_members(report)]
     lines += [*format_pending(report), *format_problems(report)]
     print_result(report, lines, as_json=as_json)

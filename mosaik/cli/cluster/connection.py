@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from enum import IntEnum
 from functools import wraps
 from typing import Any, Final
@@ -36,6 +36,7 @@ from mosaik.errors import (
     WrongKey,
 )
 from mosaik.machines import KeyValue
+from mosaik.replica.identity.credential import Credential
 
 #: A command's body. It takes the connection and its own options, and may return an exit status.
 _Body = Callable[..., Awaitable[int | None]]
@@ -87,6 +88,9 @@ _OPTIONS: Final = (
         envvar="MOSAIK_CLIENTS__TIMEOUT",
         help="How long to wait for a member or a leader.  [default: 5]",
     ),
+)
+_COLLECTION_OPTION: Final = click.option(
+    "--collection", metavar="NAME", help="A collection that was opened with the key."
 )
 #: The setting that each option overrides.
 _SETTINGS: Final = {
@@ -210,7 +214,9 @@ def _command(
     is_node: bool = False,
 ) -> Callable[..., int]:
     @wraps(body)
-    def command(config_file: str | None, group: str, **options: Any) -> int:
+    def command(
+        config_file: str | None, group: str, collection: str | None = None, **options: Any
+    ) -> int:
         overrides = {setting: options.pop(name) or None for name, setting in _SETTINGS.items()}
         try:
             config = load_config(config_file, overrides)
@@ -219,6 +225,8 @@ def _command(
             if options.get("all_groups"):
                 if group != DEFAULT_GROUP:
                     raise click.UsageError("pass either --group or --all-groups, not both")
+                if collection is not None:
+                    raise click.UsageError("pass either --collection or --all-groups, not both")
                 group, *names = config.group_names
                 options["others"] = [
                     _read_settings(config.for_group(name), overrides) for name in names
@@ -227,13 +235,40 @@ def _command(
                 config, options["group_id"] = select_group(config, group)
             else:
                 config = config.for_group(group)
-            settings = (_read_addresses if is_node else _read_settings)(config, overrides)
-            return asyncio.run(run(config, settings, **options)) or Exit.OK
+            if is_node:
+                addresses = _read_addresses(config, overrides)
+                return asyncio.run(run(config, addresses, **options)) or Exit.OK
+            settings = _read_settings(config, overrides)
+            with _reaching_collection(settings, collection) if takes_id else nullcontext():
+                return asyncio.run(run(config, settings, **options)) or Exit.OK
         except MosaikError as error:
             print_warning(format_error(error))
             return status_of(error)
 
-    return connection_options(takes_id=takes_id)(command)
+    decorated = _COLLECTION_OPTION(command) if takes_id else command
+    return connection_options(takes_id=takes_id)(decorated)
+
+
+@contextmanager
+def _reaching_collection(settings: Settings, collection: str | None) -> Generator[None]:
+    """Put the key of a collection, if one is named, into the settings, and explain a refusal of the key."""
+    key = settings["key"]
+    if isinstance(key, Credential):
+        if collection is not None:
+            raise ConfigError(
+                "--collection needs the members' key file, not a credential. A credential from "
+                "key.derive(name).issue() reaches that collection without the option"
+            )
+        yield
+        return
+    remedy = "For a collection, also pass its name with --collection"
+    if collection is not None:
+        settings["key"] = key.derive(collection)
+        remedy = f"If you did, check that this node has opened a collection named {collection!r}"
+    try:
+        yield
+    except WrongKey as error:
+        raise WrongKey(f"{error}. {remedy}") from None
 
 
 def connection_options(*, takes_id: bool) -> Callable[[Callable[..., Any]], Callable[..., Any]]:

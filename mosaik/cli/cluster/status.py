@@ -139,6 +139,8 @@ async def _watch(operator: Operator, *, as_json: bool) -> NoReturn:
 def _lines(report: GroupReport) -> list[str]:
     health = "NO QUORUM" if not report.has_quorum else "degraded" if report.problems else "healthy"
     machine = f"{printable(report.machine)}, version {report.machine_version}"
+    if report.name:
+        machine = f"{printable(report.name)}, {machine}"
     tolerated = (sum(member.role == "voter" for member in report.members) - 1) // 2
     warning = ["", "With fewer than three voters, the group tolerates no failure."]
     rotating = ["", "Two group keys are accepted; see `mosaik key rotate status`."]

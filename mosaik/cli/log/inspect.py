@@ -21,8 +21,10 @@ from mosaik.cli.output import (
     format_suspect,
     print_json,
     print_lines,
+    printable,
     progress_bar,
 )
+from mosaik.encoding.digest import describe_group
 
 _Fields = list[tuple[str, object]]
 
@@ -48,7 +50,8 @@ def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
     else:
         print_lines([report.url, *format_fields(_store_fields(report))])
         for log in report.logs:
-            print_lines(["", f"group {log.group[:10]}", *format_fields(_log_fields(log))])
+            title = describe_group(bytes.fromhex(log.group), printable(log.name))
+            print_lines(["", title, *format_fields(_log_fields(log))])
     if not report.ok:
         raise click.exceptions.Exit(1)
 

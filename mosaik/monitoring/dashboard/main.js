@@ -93,7 +93,7 @@ function showGroupList() {
 function showGroup(group) {
   activity.add(group);
   update(element("figures"), views.figuresView(group));
-  update(element("members-note"), `of the ${group.machine} group ${shortId(group.group)}`);
+  update(element("members-note"), `of the ${group.name || group.machine} group ${shortId(group.group)}`);
   update(element("members"), views.membersView(group));
   update(element("commands-note"), `machine version ${group.machine_version} is in force`);
   update(element("commands"), views.commandsView(group, activity.points.at(-1)));

@@ -31,11 +31,11 @@ export function nodeView(node) {
 export function matchingGroups(groups, filter) {
   const text = filter.trim().toLowerCase();
   return groups
-    .filter(({ group, machine }) => group.startsWith(text) || machine.toLowerCase().includes(text))
+    .filter(({ group, machine, name }) => group.startsWith(text) || `${name} ${machine}`.toLowerCase().includes(text))
     .sort((one, other) => SEVERITY_ORDER.indexOf(one.severity) - SEVERITY_ORDER.indexOf(other.severity));
 }
 
-export function groupLinkView({ group, machine, role, severity }, selected) {
+export function groupLinkView({ group, machine, name, role, severity }, selected) {
   return html(
     "li",
     {},
@@ -43,7 +43,7 @@ export function groupLinkView({ group, machine, role, severity }, selected) {
       "a",
       { href: `#${group}`, "aria-current": group === selected && "true" },
       html("span", { class: `id dot ${severity ?? "ok"}` }, shortId(group)),
-      html("span", { class: "machine" }, machine),
+      html("span", { class: "machine" }, name || machine),
       html("span", { class: "muted" }, severity ?? role),
     ),
   );

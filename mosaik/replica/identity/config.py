@@ -12,6 +12,7 @@ import msgspec
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.consensus.parameters import Parameters, dead_voter_timeout
+from mosaik.encoding.digest import describe_group
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import FAMILY_SIZE, Digest
 from mosaik.primitives.membership import (
@@ -28,6 +29,8 @@ from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
 
 _GROUP_ID: Final = b"mosaik group id 2"
+#: In bytes. The manifest keeps the name in the name of a file.
+_MAX_NAME: Final = 64
 _FAMILY: Final = b"mosaik group family 1"
 
 
@@ -551,12 +554,15 @@ class GroupConfig:
         consensus: The declared consensus parameters. `Group.settings` has the values in force.
         auth: The ticket validators, in order.
         components: The inputs of the id other than the key, as text, by name.
+        name: The name of a collection, or another name that was passed to `GroupKey.derive`, as the
+            status and the log show it: escaped, and cut to 64 bytes. It is empty if the key was not
+            derived, or if it may be public, because the group's key would then follow from the name.
 
     Raises:
         ConfigError: The signature of the machine or of a validator is not a `Digest`.
     """
 
-    __slots__ = ("auth", "components", "consensus", "family", "group_id", "key", "keys")
+    __slots__ = ("auth", "components", "consensus", "family", "group_id", "key", "keys", "name")
 
     def __init__(
         self,
@@ -567,6 +573,7 @@ class GroupConfig:
     ) -> None:
         self.key = key
         self.keys = KeyRing(key)
+        self.name = _shown_name(key)
         self.consensus = consensus
         self.auth = tuple(auth)
         if not isinstance(machine, Digest):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
@@ -603,7 +610,17 @@ class GroupConfig:
         return valid_until(self.auth, entry, now)
 
     def __str__(self) -> str:
-        return f"group {self.group_id.short}"
+        return describe_group(self.group_id, self.name)
 
     def __repr__(self) -> str:
         return f"GroupConfig({self.group_id.short})"
+
+
+def _shown_name(key: GroupKey) -> str:
+    # During a rotation away from a public key, the group still accepts that key.
+    if any(each.is_public for each in key.keys):
+        return ""
+    escaped = (key.name if key.name.isprintable() else repr(key.name)[1:-1]).encode()
+    if len(escaped) > _MAX_NAME:
+        escaped = escaped[: _MAX_NAME - 3] + b"..."
+    return escaped.decode(errors="ignore")  # The cut may split a character.

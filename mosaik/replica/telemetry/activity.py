@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
+from mosaik.encoding.digest import describe_group
 from mosaik.errors import MosaikError
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import name_of
@@ -264,8 +265,9 @@ class CommandCounts:
 class Activity:
     """The recorder of one group on this node. The replica increments ``counters`` directly."""
 
-    def __init__(self, group: Digest) -> None:
+    def __init__(self, group: Digest, name: str = "") -> None:
         self._group = group
+        self._subject: Final = describe_group(group, name)
         self.counters: Final = Counters()
         self.commands: Final = CommandCounts()
         self.commit_latency: Final = Latencies()
@@ -290,9 +292,7 @@ class Activity:
         """
         self.remember(kind, message, level)
         text = f"{message}: {detail}" if detail else message
-        log.log(
-            level, "group %s: %s", self._group.short, text, extra=self.log_fields(kind, **fields)
-        )
+        log.log(level, "%s: %s", self._subject, text, extra=self.log_fields(kind, **fields))
 
     def remember(self, kind: str, message: str, level: int = logging.INFO) -> None:
         """Add an event to the timeline only. The caller logs it, with the text of its error."""

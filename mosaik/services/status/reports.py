@@ -169,6 +169,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         group: The group id, in hex.
+        name: The name of a collection, or another name that was passed to `GroupKey.derive`, escaped and
+            cut to 64 bytes. Empty for another group, and if the key is from `GroupKey.from_validator`.
         peer: This node's id, in hex.
         machine: The name of the state machine's class.
         time: When the report was built, in seconds since 1970.
@@ -304,3 +306,4 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     idempotency_results_dropped: bool = False
     limits: tuple[LimitReport, ...] = ()
     apply_lag_seconds: float = 0.0
+    name: str = ""

@@ -6,6 +6,9 @@ are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores w
 
 0.13 refuses an entry with a new field, so two things have files of their own, which it ignores: the mark
 of a log that was copied, which is an empty file beside its entry, and the record of an unfinished move.
+
+The name of a collection is also an empty file beside the entry, with the name in hex in its file name. A
+purge under 0.14 reports every unknown file that is not empty. Only `mosaik log inspect` reads these names.
 """
 
 import errno
@@ -31,6 +34,7 @@ from mosaik.storage.url import StorageURL
 #: The format of an entry. One of format 1 has the same fields, and is refused.
 FORMAT: Final = 2
 _DIRECTORY: Final = "manifest"
+_NAME: Final = ".name"
 #: In bytes. An entry is a URL of at most 8,192 characters and a few ids.
 _MAX_SIZE: Final = 64 * 1024
 #: Stands for the data directory in a stored URL, so that the URL stays right when the directory is moved.
@@ -190,6 +194,28 @@ class Manifest:
         with suppress(OSError):
             self._mark(identity).unlink()
 
+    def put_name(self, identity: LogIdentity, name: str) -> None:
+        """Record the name of a log's group, of at most 64 bytes. It is not synced; each join repeats it."""
+        path = self._mark(identity).with_suffix(f".{name.encode().hex()}{_NAME}")
+        with _translate_errors(path, "written"), self._adding(path.name), suppress(FileExistsError):
+            path.touch(0o600, exist_ok=False)
+
+    def name(self, identity: LogIdentity) -> str:
+        """Return the name of a log's group, or an empty string if no readable one is recorded."""
+        with suppress(StorageUnavailable, ValueError):
+            for path in filter(exists, self._name_files(identity)):
+                return bytes.fromhex(path.name.split(".")[1]).decode()
+        return ""
+
+    def remove_name(self, identity: LogIdentity) -> None:
+        """Forget the name of a log that is deleted. A name that stays does no harm."""
+        with suppress(StorageUnavailable, OSError):
+            for path in self._name_files(identity):
+                path.unlink()
+
+    def _name_files(self, identity: LogIdentity) -> list[Path]:
+        return self._files(f"{self._mark(identity).stem}.", _NAME)
+
     def move(self) -> MoveRecord | None:
         """Return the record of the unfinished move, if there is one."""
         if (content := _content_of(self.move_path)) is None:
@@ -232,7 +258,7 @@ class Manifest:
         digest = blake2s(machine.encode(), digest_size=8).hexdigest()
         return self._directory / f"{key[:32]}-{digest}.json"
 
-    def _files(self, prefix: str) -> list[Path]:
+    def _files(self, prefix: str, suffix: str = ".json") -> list[Path]:
         listing = self._listing
         with _translate_errors(self._directory, "read"), listing.lock:
             if (stamp := self._stamp()) is None:
@@ -241,7 +267,7 @@ class Manifest:
                 listing.names = frozenset(path.name for path in self._directory.iterdir())
                 listing.stamp = stamp
             names = sorted([name for name in listing.names if name.startswith(prefix)])
-        return [self._directory / name for name in names if name.endswith(".json")]
+        return [self._directory / name for name in names if name.endswith(suffix)]
 
     @contextmanager
     def _adding(self, name: str) -> Generator[None]:

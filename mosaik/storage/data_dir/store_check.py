@@ -206,6 +206,15 @@ class StoreCheck:
                     shown_location(other.url),
                 )
 
+    def record_name(self, name: str) -> None:
+        """Record the name of an accepted log's group, if it has one. A failure is only logged."""
+        if not name or self._recorded is None:
+            return
+        try:
+            self._manifest.put_name(self._identity, name)
+        except StorageError as error:
+            _logger.warning("group %s: %s", short(self._identity.group), error)
+
     def record(self, log: GroupLog[Any]) -> None:
         """Record an expected log's location and progress durably, or raise."""
         entry = self._entry_for(log)
@@ -258,6 +267,7 @@ class StoreCheck:
         """Stop expecting the log. Call this before deleting it, so that a crash in between does no harm."""
         if self._recorded is not None:
             self._manifest.mark_reset(self._recorded)
+            self._manifest.remove_name(self._identity)
             self._recorded = None
 
     def _entry(self) -> ManifestEntry | None:

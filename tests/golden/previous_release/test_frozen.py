@@ -18,7 +18,7 @@ from tests.golden.previous_release.releases import PREVIOUS, git, require_previo
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
     CodeFit: [", is_behind=None"],
-    GroupReport: [", apply_lag_seconds=0.0"],
+    GroupReport: [", name=''", ", apply_lag_seconds=0.0"],
     Replies: [", is_behind=False"],  # In its `MemberStatus`, as for `Welcome`.
     SnapshotChunk: [", sent_at=None"],
     Welcome: [", is_behind=False"],
