@@ -41,6 +41,7 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
     assert shown.pop("snapshot") is None
     assert shown == {
         "group": IDENTITY.group.hex(),
+        "name": "",
         "peer": PEER.hex(),
         "key": IDENTITY.key.hex(),
         "components": {"speed": "1"},
