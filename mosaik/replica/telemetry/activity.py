@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from mosaik._util.logging import get_logger
+from mosaik.encoding.digest import describe_group
 from mosaik.errors import MosaikError
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import name_of
@@ -265,8 +266,9 @@ class CommandCounts:
 class Activity:
     """The recorder of one group on this node. The replica increments ``counters`` directly."""
 
-    def __init__(self, group: Digest) -> None:
+    def __init__(self, group: Digest, name: str = "") -> None:
         self._group = group
+        self._subject: Final = describe_group(group, name)
         self.counters: Final = Counters()
         self.commands: Final = CommandCounts()
         self.commit_latency: Final = Latencies()
@@ -292,7 +294,7 @@ class Activity:
         self.remember(kind, message, level)
         text = f"{message}: " if detail else message
         extra = self.log_fields(kind, **fields)
-        log.log(level, "group %s: %s%s", self._group.short, text, detail, extra=extra)
+        log.log(level, "%s: %s%s", self._subject, text, detail, extra=extra)
 
     def remember(self, kind: str, message: str, level: int = logging.INFO) -> None:
         """Add an event to the timeline only. The caller logs it, with the text of its error."""
