@@ -46,6 +46,8 @@ LIMITS: Final = {
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
+    # The types of the documented `StateMachine`, which `make check` does not see.
+    "tests/docs/test_types.py": inf,
     # The number of calls that a write and a read take.
     "tests/cost/test_calls.py::test_calls_per_operation_stay_near_recorded_counts": inf,
     # Some seeds of each simulator.
