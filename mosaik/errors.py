@@ -509,10 +509,12 @@ class ApplyError(GroupError):
         self.index = index
 
 
+#: Only a plain `StateMachine` meets this. The schema of a `Machine` gives a remedy for each change.
 SCHEMA_REMEDY = (
-    "Undo the change. An addition needs a new machine version, such as version=2 on the class, and a "
-    "mark with it: since= on a command, Since on an argument, a field or a Literal, and __since__ in "
-    "an enum. To remove a command of a Machine, mark it with retired= until that version is in force"
+    "Undo the change, because a StateMachine must still read the commands of that version. To add "
+    "something, raise the version in the body of the class, as in `version = 2`, and mark the "
+    "addition with that number: a field as in `note: Annotated[int, Since(2)] = 0`, a command or a "
+    "Literal as in `Old | Annotated[New, Since(2)]`, and a member of an enum in `__since__`"
 )
 
 

@@ -113,10 +113,18 @@ def removed_commands(kind: MachineKind, spec: MachineSpec) -> list[str]:
 def _other_machine(kind: MachineKind, spec: MachineSpec, other: str) -> SchemaChange | None:
     if spec.signature == bytes(kind.machine.signature()):
         return None
+    is_machine = runner_of(kind.machine) is not None
+    identity = "name= or signature" if is_machine else "signature()"
+    remedy = f"restore the earlier {identity}, or run `mosaik log rebind` on each node"
+    if spec.is_of_machine != is_machine and (spec.schema or spec.is_of_machine):
+        remedy = (
+            "start a new group, and copy the data with queries and commands. A Machine and a plain "
+            "StateMachine cannot read each other's log"
+        )
     return needs_mark(
-        f"{type(kind.machine).__name__} has another name= or signature than {other}, so it would "
-        "not find that machine's data",
-        "If these are the right machines, restore the name, or run `mosaik log rebind` on each node",
+        f"{type(kind.machine).__name__} has another {identity} than {other}, so it would not "
+        "find that machine's data",
+        f"If these are the right machines, {remedy}",
     )
 
 

@@ -85,7 +85,8 @@ LIMITS: Final = {
     "schema_bytes": (
         "The bytes of the machine's schema",
         "new code cannot be deployed",
-        "Retire the commands, queries and fields that are no longer used, or move some to another machine.",
+        "Put new commands into another machine. In a Machine, you can also retire the commands, queries "
+        "and fields that are no longer used.",
     ),
     "machine_versions": (
         "The machine's versions",

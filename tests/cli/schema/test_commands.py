@@ -15,10 +15,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.cli.schema.file import MAX_FILE_BYTES
+from mosaik import Digest, Machine
+from mosaik.cli.schema.check import compare_with_file
+from mosaik.cli.schema.file import MAX_FILE_BYTES, describe_machine
 from mosaik.encoding.codec import PlainCodec
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.services.server import operations, operator_protocol
 from tests.cli.project import FIRST, Project, project
+from tests.groups.upgrades.support import V1
 
 __all__ = ["project"]
 
@@ -154,6 +158,30 @@ async def test_check_refuses_another_machine_and_an_older_version(project: Proje
             project.edit({})
             status, text = await project.check(options)
             assert (status, "version 2 of the state machine is in force" in text) == (1, True)
+
+
+class Renamed(V1):
+    def signature(self) -> Digest:
+        return Digest("renamed")
+
+
+class Empty(Machine, name="empty"):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "remedy"),
+    [
+        (V1, Renamed, "restore the earlier signature(), or run `mosaik log rebind`"),
+        (V1, Empty, "start a new group"),  # `mosaik log rebind` refuses these two.
+        (Empty, V1, "start a new group"),
+    ],
+)
+def test_check_of_another_signature_gives_the_remedy_for_the_kinds_of_machine(
+    old: Any, new: Any, remedy: str
+) -> None:
+    (change,) = compare_with_file(kind_of(new()), describe_machine(kind_of(old())))
+    assert remedy in change.advice
 
 
 @pytest.mark.slow_variants

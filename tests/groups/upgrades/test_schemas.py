@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+import re
+from typing import Annotated, Any
 
 import pytest
 
+from mosaik import Since
 from mosaik.errors import GroupMismatch, GroupTerminated
 from mosaik.state_machine.protocol.internals import Internals, default_internals
 from tests.groups.upgrades.support import (
@@ -96,6 +98,24 @@ async def test_member_with_a_changed_later_version_stops_and_the_others_continue
     assert "on peer" in str(error)
     await first.group.execute(AddV2(1))
     assert await second.group.query(Total()) == 100
+
+
+async def test_state_machine_upgrades_with_the_lines_that_its_refusal_shows(
+    members: Members,
+) -> None:
+    member = await members.start(machine=V1)
+    await member.group.execute(Add(1))
+    await member.stop()
+    version, field, *_ = re.findall("`(.*?)`", str(await start_error(member, machine=Changed)))
+    names: dict[str, Any] = {"Add": Add, "V1": V1, "Annotated": Annotated, "Since": Since}
+    source = (
+        f"class Noted(Add, tag='add'):\n {field}\n"
+        f"class Fixed(V1):\n command_type = Noted\n {version}"
+    )
+    exec(compile(source, "fixed.py", "exec", dont_inherit=True), names)
+    group = await member.restart(machine=names["Fixed"])
+    await group.when().machine_version(2)
+    assert (await group.execute(names["Noted"](1, note=7))).result == 2
 
 
 async def test_log_without_a_spec_adopts_the_schema_of_the_running_code(members: Members) -> None:

@@ -21,8 +21,8 @@ TEXTS: Final = {
     "safe_mode": (
         "warning",
         "This node is in safe mode: as the leader, it runs no timer or task, and refuses upgrades.",
-        "Deploy a fix, or cancel the cause with `mosaik timer` or `mosaik task`. Then restart the node "
-        "without safe_mode.",
+        "Deploy a fix, or for a Machine, cancel the cause with `mosaik timer` or `mosaik task`. Then "
+        "restart the node without safe_mode.",
     ),
     "migrating": (
         "warning",
