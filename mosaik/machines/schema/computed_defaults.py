@@ -13,7 +13,7 @@ import textwrap
 from collections.abc import Iterator
 from typing import Any, Final, NewType
 
-from mosaik._util.annotations import annotated_names
+from mosaik._util.annotations import annotations_of
 
 #: The functions that declare a field, and take its default as their first argument.
 _DECLARING: Final = frozenset(("Field", "PrivateAttr", "attrib", "field"))
@@ -22,7 +22,7 @@ _UNRESOLVED: Final = object()
 
 def find_computation(cls: type, name: str) -> str:
     """Return the part of a field's default that calls a function or reads the environment, or ""."""
-    owner = next((it for it in cls.__mro__ if name in annotated_names(it)), cls)
+    owner = next((it for it in cls.__mro__ if name in annotations_of(it)), cls)
     names = vars(builtins) | getattr(sys.modules.get(owner.__module__), "__dict__", {})
     for default in _defaults(owner, name, names):
         for node in _evaluated(default):

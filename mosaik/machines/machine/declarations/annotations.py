@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from inspect import currentframe
-from types import SimpleNamespace
-from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, TypeVar, get_args, get_origin
 from weakref import WeakKeyDictionary
 
+from mosaik._util.annotations import resolve
 from mosaik.encoding.annotations import class_in, substituted
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.errors import CodecError, ConfigError
@@ -49,13 +49,13 @@ def evaluate(annotation: Any, owner: type, where: str) -> Any:
     # Methods are left out of the scope, so that one named `list` or `set` hides no type.
     scope = local | {name: each for name, each in vars(owner).items() if _is_type(each)}
     scope |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
-    holder = SimpleNamespace(__annotations__={"it": annotation})
     try:
-        return get_type_hints(holder, module, scope, include_extras=True)["it"]
+        return resolve(annotation, module, scope)
     except (NameError, TypeError, AttributeError, SyntaxError) as error:
         raise ConfigError(
-            f"{where}: the annotation {annotation!r} cannot be evaluated: {error}. Define the types "
-            "that it uses above the machine, and not under TYPE_CHECKING"
+            f"{where}: the annotation {annotation!r} cannot be evaluated: {error}. mosaik needs its "
+            "value at run time, so define the types that it uses above the machine, and not under "
+            "TYPE_CHECKING"
         ) from error
 
 

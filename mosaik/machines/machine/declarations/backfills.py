@@ -6,12 +6,12 @@ backfill comes into force as an addition, and a running one survives changes of 
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
+from mosaik._util.annotations import keyword_only_names, signature_of
 from mosaik.encoding.annotations import bare_type, union_members, variables_of
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.methods import TypedMethod
@@ -42,7 +42,7 @@ class BackfillMethod(TypedMethod[Any, Any]):
     def __init__(self, function: Callable[..., Any], over: str, name: str | None) -> None:
         super().__init__(function, Backfill, name, 1)
         self.over: Final = over
-        parameters = [*inspect.signature(function).parameters.values()]
+        parameters = [*signature_of(function).parameters.values()]
         if sum(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters) < 3:
             raise ConfigError(
                 f"the backfill {function.__name__} must take a key and a row, as in "
@@ -63,7 +63,7 @@ class BackfillMethod(TypedMethod[Any, Any]):
         """Return a function that runs a call for one key and row."""
         function = self.function
         named: dict[str, Any] = msgspec.structs.asdict(call)
-        keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
+        keywords = keyword_only_names(function)
         positional = [named.pop(name) for name in [*named] if name not in keywords]
 
         def visit(key: Any, row: Any) -> None:

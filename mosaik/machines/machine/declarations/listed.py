@@ -3,6 +3,7 @@
 import re
 from typing import Any, NamedTuple, TypeVar, cast, get_origin
 
+from mosaik._util.annotations import describe_unusable
 from mosaik.encoding.annotations import unaliased
 from mosaik.encoding.records import NEVER
 from mosaik.encoding.stored_names import require_distinct
@@ -39,7 +40,7 @@ def require_describable(rejection: type[Rejected]) -> None:
         fields = rejection_fields(rejection)
         require_distinct(name, {each.name: each.stored_name for each in fields})
     except NameError as error:
-        raise ConfigError(f"{error}; define the names that {name} uses at module level") from error
+        raise ConfigError(f"in an annotation of {name}, {describe_unusable(error)}") from error
     except TypeError as error:
         raise ConfigError(str(error)) from error
     for each in fields:

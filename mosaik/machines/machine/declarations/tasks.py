@@ -26,6 +26,7 @@ from typing import (
     overload,
 )
 
+from mosaik._util.annotations import signature_of
 from mosaik._util.validation import Seconds, check_key, seconds
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import scope_of_function
@@ -106,7 +107,7 @@ def _require_task_function(function: Any, *, is_periodic: bool) -> None:
     name = function.__name__
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise ConfigError(f"task {name} is a generator; return one command or None instead")
-    parameters = [*inspect.signature(function).parameters.values()]
+    parameters = [*signature_of(function).parameters.values()]
     if parameters and parameters[0].name == "self":
         raise ConfigError(
             f"task {name} is a method, but it runs outside the machine. Define it above the class, "
@@ -119,7 +120,7 @@ def _require_task_function(function: Any, *, is_periodic: bool) -> None:
 
 
 def _require_failure_handler(function: Any, on_failure: Any) -> None:
-    parameters = [*inspect.signature(function).parameters.values()][1:]
+    parameters = [*signature_of(function).parameters.values()][1:]
     by_name = {it.name: None for it in parameters if it.kind is it.KEYWORD_ONLY}
     names = ", ".join(["error", *(it.name for it in parameters)])
     refusal = ConfigError(
@@ -129,7 +130,7 @@ def _require_failure_handler(function: Any, on_failure: Any) -> None:
     if inspect.iscoroutinefunction(on_failure):
         raise refusal
     try:
-        inspect.signature(on_failure).bind("", *parameters[len(by_name) :], **by_name)
+        signature_of(on_failure).bind("", *parameters[len(by_name) :], **by_name)
     except (TypeError, ValueError):
         raise refusal from None
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import NODEFAULT
 
-from mosaik._util.annotations import annotated_names
+from mosaik._util.annotations import annotations_of
 from mosaik.encoding.records import RecordField
 from mosaik.errors import CodecError, ErrorResult, Rejected
 from mosaik.machines.machine.declarations.definition import Definition
@@ -175,4 +175,4 @@ def _own_fields(cls: type) -> Sequence[RecordField]:
 def _declared_names(cls: type) -> set[str]:
     with suppress(NameError):
         return {each.name for each in rejection_fields(cls)}
-    return {name for base in cls.__mro__ for name in annotated_names(base)} | {""}
+    return {name for base in cls.__mro__ for name in annotations_of(base)} | {""}

@@ -3,12 +3,12 @@
 import inspect
 from collections.abc import Iterator
 from functools import lru_cache
-from types import MemberDescriptorType, SimpleNamespace
-from typing import Any, ClassVar, get_type_hints
+from types import MemberDescriptorType
+from typing import Any
 
 from msgspec import NODEFAULT
 
-from mosaik.encoding.annotations import class_in
+from mosaik._util.annotations import attribute_types, resolve, signature_of
 from mosaik.encoding.records import RecordField, fields_of
 
 
@@ -24,8 +24,8 @@ def rejection_fields(cls: Any) -> tuple[RecordField, ...]:
 @lru_cache(maxsize=1024)
 def _cached_fields(cls: Any) -> tuple[RecordField, ...]:
     fields = {each.name: each for base in reversed(cls.__mro__) for each in _assigned(base)}
-    for name, annotation in get_type_hints(cls, include_extras=True).items():
-        if class_in(annotation) is not ClassVar and not name.startswith("__"):
+    for name, annotation in attribute_types(cls).items():
+        if not name.startswith("__"):
             default = getattr(cls, name, NODEFAULT)
             if default is NODEFAULT or isinstance(default, MemberDescriptorType | property):
                 default = fields[name].default if name in fields else NODEFAULT
@@ -39,10 +39,9 @@ def _assigned(cls: type) -> Iterator[RecordField]:
     init = vars(cls).get("__init__")
     if not inspect.isfunction(init) or "__dataclass_fields__" in vars(cls):
         return
-    for name, parameter in inspect.signature(init).parameters.items():
+    for name, parameter in signature_of(init).parameters.items():
         if parameter.annotation is not parameter.empty and name in init.__code__.co_names:
             # The other parameters may have types that only a type checker knows.
-            holder = SimpleNamespace(__annotations__={name: parameter.annotation})
-            annotation = get_type_hints(holder, init.__globals__, include_extras=True)[name]
+            annotation = resolve(parameter.annotation, init.__globals__)
             default = NODEFAULT if parameter.default is parameter.empty else parameter.default
             yield RecordField(name, annotation, default)
