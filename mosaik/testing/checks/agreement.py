@@ -20,6 +20,11 @@ _NOTE_TIMEOUT: Final = 2.0
 _RETRY_DELAY: Final = 0.02
 #: The maximum number of characters shown of a part of the state.
 _MAX_SHOWN: Final = 200
+_SUSPECTS: Final = (
+    "apply() must depend only on the state, the command and its context, and not on the clock, "
+    "random numbers, set order or external state. restore() must rebuild exactly what "
+    "snapshot() saw."
+)
 
 
 class ReplicasDiffer(AssertionError):
@@ -62,6 +67,12 @@ def describe_state(machine: StateMachine[Any, Any, Any], index: int) -> ReplicaS
         for name, part in parts_of(machine).items()
     }
     return ReplicaState(index, machine.version, parts)
+
+
+def has_no_command_between(before: ReplicaState, after: ReplicaState) -> bool:
+    """Return True if a node must have the same state after a restart as before it."""
+    # One entry is the new leader's empty one. Any other may be a command, such as a timer's.
+    return after.index <= before.index + 1
 
 
 def _safe_repr(value: Any) -> str:
@@ -147,8 +158,13 @@ def _require_comparable(state: ReplicaState) -> None:
             )
 
 
-def find_difference(states: Mapping[str, ReplicaState]) -> ReplicasDiffer | None:
-    """Return the error for states of the same index and version that differ, or None."""
+def find_difference(
+    states: Mapping[str, ReplicaState], suspects: str = _SUSPECTS
+) -> ReplicasDiffer | None:
+    """Return the error for states of the same index and version that differ, or None.
+
+    The message ends with `suspects`, which tells the user where to look.
+    """
     for version in sorted({state.version for state in states.values()}):
         alike = {node: state.parts for node, state in states.items() if state.version == version}
         differing = [
@@ -158,7 +174,8 @@ def find_difference(states: Mapping[str, ReplicaState]) -> ReplicasDiffer | None
         ]
         if differing:
             index = max(state.index for state in states.values())
-            return ReplicasDiffer(index, differing, _format_difference(index, differing, alike))
+            message = f"{_format_difference(index, differing, alike)}\n{suspects}"
+            return ReplicasDiffer(index, differing, message)
     return None
 
 
@@ -172,11 +189,6 @@ def _format_difference(
             f"  {node}: {name} = {excerpt}"
             for node, excerpt in zip(replicas, _excerpts(texts), strict=True)
         ]
-    lines.append(
-        "apply() must depend only on the state, the command and its context, and not on the clock, "
-        "random numbers, set order or external state. restore() must rebuild exactly what "
-        "snapshot() saw."
-    )
     return "\n".join(lines)
 
 

@@ -21,7 +21,7 @@ from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 _Machine: TypeAlias = StateMachine[Any, Any, Any]
 #: The digest and the text of each result or part of the state, by its description.
-_Observations: TypeAlias = dict[str, tuple[str, str]]
+Observations: TypeAlias = dict[str, tuple[str, str]]
 
 #: The log time of the first command in milliseconds. Each further command is one second later.
 _START_MS: Final = 1_700_000_000_000
@@ -61,7 +61,7 @@ def assert_snapshot_equivalent(
             later commands, or is not restored exactly.
         ValueError: There is no command, or the state contains an object that cannot be compared.
     """
-    script = _Script(factory, list(commands), list(queries))
+    script = Script(factory, list(commands), list(queries))
     if not script.length or snapshots < 2:
         raise ValueError("nothing to check: give at least one command and two snapshots")
     if not factory().supports_snapshots:
@@ -69,57 +69,91 @@ def assert_snapshot_equivalent(
             f"{type(factory()).__name__} does not support snapshots. Override both snapshot() and "
             "restore(), also in a subclass that adds state or overrides apply()."
         )
+    check_snapshots(script, snapshots)
+
+
+def check_snapshots(script: Script, snapshots: int) -> None:
+    """Implement `assert_snapshot_equivalent`, for a machine that supports snapshots."""
     for cut in sorted({step * script.length // (snapshots - 1) for step in range(snapshots)}):
         _check_cut(script, cut)
 
 
-class _Script:
-    """The commands and queries, which it runs on any number of machines."""
+class Script:
+    """The commands and queries, which it runs on any number of machines.
+
+    Args:
+        factory: Returns a new machine on each call.
+        commands: The commands, in log order.
+        queries: The queries that are part of each observation.
+        version: The version of a `StateMachine` that is in force from the start.
+        times_ms: The log time of each command. By default they are one second apart.
+    """
 
     def __init__(
-        self, factory: Callable[[], _Machine], commands: Sequence[Any], queries: Sequence[Any]
+        self,
+        factory: Callable[[], _Machine],
+        commands: Sequence[Any],
+        queries: Sequence[Any] = (),
+        *,
+        version: int = 1,
+        times_ms: Sequence[int] = (),
     ) -> None:
         self._factory = factory
+        self._version = version
+        self._times_ms = times_ms or range(_START_MS, _START_MS + 1000 * len(commands), 1000)
         self._codec: Codec[Any] = Codec(factory().command_type)
         # Each machine decodes its own copy of a command, as on a node.
         self._commands = [self._codec.encode(command) for command in commands]
+        self._names = [
+            f"the result of command {index}, {preview(command)},"
+            for index, command in enumerate(commands, 1)
+        ]
         self._queries = queries
         self.length = len(commands)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the codec, which cannot be pickled."""
+        return vars(self) | {"_codec": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        self._codec = Codec(self._factory().command_type)
 
     def machine_after(self, count: int) -> _Machine:
         """Return a new machine that has applied the first `count` commands."""
         machine = self._factory()
         machine.reset()
-        end = ApplyContext(Cursor(1, self.length), _START_MS + 1000 * self.length, bytes(32))
+        end = self._context(self.length, self._times_ms[-1] + 1000)
         internals_of(machine).set_query_context(lambda: end)
         if (runner := runner_of(machine)) is not None:
             runner.join(lambda: end, Budget)
-        self._apply(machine, 0, count)
+        for version in range(2, self._version + 1):
+            machine.migrate(version)
+        for index in range(1, count + 1):
+            _modify(self._apply(machine, index))
         return machine
 
-    def finish(self, machine: _Machine, cut: int) -> _Observations:
+    def finish(self, machine: _Machine, cut: int) -> Observations:
         """Observe a machine, apply the commands from `cut` on, and observe it again."""
-        return {
-            **self._observe(machine, ""),
-            **self._apply(machine, cut, self.length),
-            **self._observe(machine, " after the last command"),
-        }
-
-    def _apply(self, machine: _Machine, start: int, end: int) -> _Observations:
-        results: _Observations = {}
-        for index, encoded in enumerate(self._commands[start:end], start + 1):
-            command = self._codec.decode(encoded)
-            name = f"the result of command {index}, {preview(command)},"
-            context = ApplyContext(Cursor(1, index), _START_MS + 1000 * (index - 1), bytes(32))
-            result = Isolation().run(_result_of, machine, command, context)
-            results[name] = _describe(name, result)
+        seen = self._observe(machine, "")
+        for index in range(cut + 1, self.length + 1):
+            name, result = self._names[index - 1], self._apply(machine, index)
+            seen[name] = _describe(name, result)
             _modify(result)
-        return results
+        return seen | self._observe(machine, " after the last command")
 
-    def _observe(self, machine: _Machine, when: str) -> _Observations:
+    def _apply(self, machine: _Machine, index: int) -> Any:
+        command = self._codec.decode(self._commands[index - 1])
+        context = self._context(index, self._times_ms[index - 1])
+        return Isolation().run(_result_of, machine, command, context)
+
+    def _context(self, index: int, time_ms: int) -> ApplyContext:
+        return ApplyContext(Cursor(1, index), time_ms, bytes(32), version=self._version)
+
+    def _observe(self, machine: _Machine, when: str) -> Observations:
         values = {f"the attribute {name}{when}": part for name, part in parts_of(machine).items()}
         for query in self._queries:
-            values[f"the result of {query!r}{when}"] = Isolation().run(machine.query, query)
+            values[f"the result of {query!r}{when}"] = Isolation().run(_answer_of, machine, query)
         return {name: _describe(name, value) for name, value in values.items()}
 
 
@@ -133,21 +167,33 @@ def _result_of(machine: _Machine, command: Any, context: ApplyContext) -> Any:
         return rejection
 
 
-def _check_cut(script: _Script, cut: int) -> None:
+def _answer_of(machine: _Machine, query: Any) -> Any:
+    try:
+        return machine.query(query)
+    except (Rejected, LookupError) as error:  # What a query asks for may not exist yet.
+        return error
+
+
+def first_difference(expected: Observations, actual: Observations) -> str:
+    """Describe the first result or attribute that differs, or return ""."""
+    for name in {**expected, **actual}:
+        (digest, text), (other_digest, other_text) = (
+            each.get(name, ("", "missing")) for each in (expected, actual)
+        )
+        if digest != other_digest:
+            return f"{name} is {other_text} instead of {text}"
+    return ""
+
+
+def _check_cut(script: Script, cut: int) -> None:
     """Check the snapshot that is taken after `cut` commands."""
     expected = script.finish(script.machine_after(cut), cut)
 
     def require_same(machine: _Machine, problem: str) -> None:
-        actual = script.finish(machine, cut)
-        for name in {**expected, **actual}:
-            (digest, text), (other_digest, other_text) = (
-                each.get(name, ("", "missing")) for each in (expected, actual)
+        if difference := first_difference(expected, script.finish(machine, cut)):
+            raise SnapshotDiffers(
+                f"{problem}. With a snapshot after {cut} of {script.length} commands, {difference}"
             )
-            if digest != other_digest:
-                raise SnapshotDiffers(
-                    f"{problem}. With a snapshot after {cut} of {script.length} commands, {name} "
-                    f"is {other_text} instead of {text}"
-                )
 
     def restore(chunks: Sequence[bytes], applied: int) -> _Machine:
         machine = script.machine_after(applied)

@@ -321,7 +321,8 @@ class ClusterNode:
 
         Returns:
             A mapping with `leader` (the leader's peer id), `is_leader`, `applied` (the
-            applied index), `log_position` (the term and index of the last entry),
+            applied index), `restored` (the index of the snapshot from which the state was
+            restored, or 0), `log_position` (the term and index of the last entry),
             `machine_version` (the version in force) and `capabilities` (those of its store, or None
             while that is not open).
         """
