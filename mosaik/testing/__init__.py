@@ -2,7 +2,7 @@
 
 - `MachineHarness` runs a state machine in a unit test, without a network.
 - `MemoryGroup` gives a real group of one member, for a test of a web handler.
-- `check_machine` searches for a sequence of commands that breaks a `Machine`.
+- `check_machine` searches for a sequence of commands that breaks a `Machine` or a `StateMachine`.
 - `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
   The pytest fixture `cluster` provides one. `Cluster.faults` injects random faults, and
   `Cluster.assert_consistent` checks the outcome.

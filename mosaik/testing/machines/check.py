@@ -4,19 +4,18 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.base import Machine
-from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
-M = TypeVar("M", bound=Machine)
+M = TypeVar("M", bound=StateMachine[Any, Any, Any])
 
 
 def check_machine(
     factory: Callable[[], M],
     *,
     invariant: Callable[[M], object] | None = None,
-    examples: int | Sequence[Command[Any] | Query[Any] | float] = 200,
+    examples: int | Sequence[object] = 200,
 ) -> None:
-    """Search for a sequence of commands, queries and delays that breaks a `Machine`.
+    """Search for a sequence of commands, queries and delays that breaks a `Machine` or a `StateMachine`.
 
     Arguments come from the annotations, with awkward values, and from earlier arguments and results.
     Delays fire timers. The same code gets the same sequences. A sequence fails if:
@@ -24,22 +23,34 @@ def check_machine(
     * a command raises anything but `Rejected`, or a query anything but that or a `LookupError`;
     * a step takes two seconds of CPU time;
     * a query changes the state;
+    * the invariant does not hold.
+
+    A sequence of a `Machine` also fails if:
+
     * a row, an event or a command's result cannot be saved, or one object is in two rows;
-    * the invariant does not hold;
     * a result or the state differs after a change of leader, as when a module's global holds state;
     * it differs if the dicts are real ones instead of views, as when an encoder has a fallback.
 
     The last two are checked on up to 20 sequences, in forked processes. They ignore values that vary
     from run to run. Where there is no `fork`, that includes those which depend on a global.
 
-    There is a warning if no valid arguments are found for a method.
+    The commands and queries of a `StateMachine` come from its `command_type` and `query_type`. A
+    sequence also fails if:
+
+    * a command changes the state and then raises `Rejected`;
+    * a result or the state differs on a second machine, or in a process with another hash seed;
+    * the machine has snapshots, and the commands fail `assert_snapshot_equivalent`.
+
+    There is a warning if no valid arguments are found for a method, or if another process cannot import
+    a `StateMachine`, such as a class that is defined in a function.
 
     Args:
         factory: Returns a new machine on each call, such as its class. It runs at its newest version.
         invariant: Gets the machine at the start and after each step. It fails by raising, or by
             returning a false value other than None.
         examples: The number of sequences to generate, each of up to 30 steps. Or the steps of one
-            sequence to run instead, in which a number is a delay in seconds.
+            sequence to run instead, in which a number is a delay in seconds. If the type of a step does
+            not tell what it is, write `("execute", command)`, `("query", query)` or `("advance", seconds)`.
 
     Raises:
         AssertionError: A sequence fails. The message has the shortest one found, as code to paste.
@@ -52,9 +63,10 @@ def check_machine(
             f"check_machine needs {error.name}; to add it: pip install 'mosaik-raft[testing]'"
         ) from error
     given: Any = factory
-    if not callable(given) or not isinstance(given(), Machine):
+    if not callable(given) or not isinstance(given(), StateMachine):
         raise ConfigError(
-            f"check_machine takes the class of a Machine or a function that creates one, not {factory!r}"
+            "check_machine takes the class of a Machine or a StateMachine, or a function that creates "
+            f"one, not {factory!r}"
         )
     if isinstance(examples, int) and examples < 1:
         raise ConfigError(f"examples must be at least 1, not {examples}")

@@ -13,13 +13,18 @@ pass a sequence that has failed before, and Hypothesis would then report only th
 
 `comparison` needs this process's globals as they were before any command. So it comes first, and gets its
 sequences from a search in a forked process. Its finding is reported only if the search proper has none.
+
+A `StateMachine` has no such comparison, because it must be deterministic. Instead, each of its sequences ends
+with the check of `assert_snapshot_equivalent`, and is repeated under other hash seeds. Their failures are
+shrunk like those of a step.
 """
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -29,14 +34,15 @@ from hypothesis.errors import Flaky, HypothesisException
 
 from mosaik._system.cpu_timer import cpu_timer
 from mosaik._system.forks import call_in_fork
-from mosaik.encoding.annotations import class_in, union_members
-from mosaik.encoding.codec import Codec
+from mosaik.encoding.annotations import class_in
 from mosaik.errors import Rejected
-from mosaik.primitives.entry import InternalCommand
-from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.machines.machine.base import Machine
 from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.testing.checks.snapshots import Script, check_snapshots
 from mosaik.testing.harness import MachineHarness
 from mosaik.testing.machines.comparison import FORK_SECONDS, Comparison, Difference
+from mosaik.testing.machines.hash_seeds import HashSeeds, portable, require_parent
+from mosaik.testing.machines.steps import Action, Step, StepTypes
 from mosaik.testing.machines.values import Source, Values
 
 Factory = Callable[[], StateMachine[Any, Any, Any]]
@@ -52,6 +58,8 @@ _STEP_SECONDS: Final = 2.0
 _SHRINK_RUNS: Final = 250
 #: The sequences for `Comparison`. Each costs four forks.
 _COMPARED: Final = 20
+#: The points in each sequence of a `StateMachine` at which `check_snapshots` takes a snapshot.
+_SNAPSHOTS: Final = 4
 
 
 class _OutOfRuns(BaseException):
@@ -95,19 +103,32 @@ class _Run(MachineHarness[Any]):
 
     def __init__(self, factory: Factory) -> None:
         super().__init__(factory)
-        self.steps: Final[list[Any]] = []
+        self.steps: Final[list[Step]] = []
+        #: The log time of each command.
+        self.times_ms: Final[list[int]] = []
+        #: The queries that the machine has answered or refused.
+        self.queries: Final[list[Any]] = []
         self.values: Final = Values()
 
-    def take(self, step: Any) -> None:
+    def take(self, step: Step) -> None:
         self.steps.append(step)
-        if isinstance(step, int | float):
-            self.advance(step)
+        if step.action == "advance":
+            self.advance(step.value)
             return
-        self.values.remember(step)
-        is_query = issubclass(step.__class__, Query)
-        with suppress(Rejected, LookupError) if is_query else suppress(Rejected):
-            result = self.query(step) if is_query else self.execute(step)
-            self.values.remember(result)
+        self.values.remember(step.value)
+        if step.action == "execute":
+            self.times_ms.append(self.time_ms)
+            with suppress(Rejected):
+                self.values.remember(self.execute(step.value))
+            return
+        try:
+            with suppress(Rejected, LookupError):
+                self.values.remember(self.query(step.value))
+        except NotImplementedError:
+            if step.value is not None:  # A `StateMachine` without queries has None as their type.
+                raise
+        else:
+            self.queries.append(step.value)
 
     def until_timer(self, seconds: float) -> float:
         if self._runner is None or (timer := self._runner.next_timer()) is None:
@@ -122,57 +143,61 @@ class Search:
         self._factory, self._invariant = factory, invariant
         machine = factory()
         self._name = type(machine).__name__
-        #: The codec of each type of request. A machine without queries has a placeholder for them.
-        self._codecs: dict[Any, Codec[Any]] = {
-            member: Codec(of, strict=True)
-            for of, base in ((machine.command_type, Command), (machine.query_type, Query))
-            for member in union_members(of)
-            if issubclass(class_in(member), base)
-            and not issubclass(class_in(member), InternalCommand)
-        }
+        self._types = StepTypes(machine)
+        self._is_machine = isinstance(machine, Machine)
+        self._hash_seeds = HashSeeds()
+        self._portable_factory = factory if self._is_machine else portable(factory)
         self._refusals: dict[Any, Exception | None] = {}
         self._passed: list[_Run] = []
         self._failure: tuple[_Run, Exception] | None = None
 
     def check(self, examples: int | Sequence[Any]) -> None:
         """Raise `AssertionError` for the shortest failing sequence."""
+        require_parent()
         try:
-            difference, unfinished = self._compare(examples), ""
+            difference, unfinished = self._compare(examples) if self._is_machine else None, ""
         except ChildProcessError as error:
             difference, unfinished = None, str(error)
-        if isinstance(examples, int):
-            self._search(examples, _SHRINK_RUNS)
-        else:
-            self._fails(examples)
-        self._shorten()
+        with closing(self._hash_seeds):
+            if isinstance(examples, int):
+                self._search(examples, _SHRINK_RUNS)
+            else:
+                self._fails(map(self._types.read, examples))
+            self._shorten()
         if self._failure is not None:
             run, failure = self._failure
             problem = f"fails with {type(failure).__name__}: {failure}"
             raise AssertionError(self._report(run.steps, problem)) from failure
         if difference is not None:
-            raise AssertionError(self._report(difference.steps, difference.problem))
+            steps = [*map(self._types.read, difference.steps)]
+            raise AssertionError(self._report(steps, difference.problem))
+        if self._hash_seeds.obstacle:
+            _warn(f"could not try other hash seeds: {self._hash_seeds.obstacle}")
         if unfinished:
             _warn(f"could not try a change of leader: {unfinished}")
         for of, refusal in self._refusals.items():
             if refusal is not None:
                 remedy = "Pass a sequence of steps as examples= to check it"
-                _warn(f"generated no valid {class_in(of).__name__} ({refusal!s:.300}). {remedy}")
+                name = getattr(class_in(of), "__name__", of)
+                _warn(f"generated no valid {name} ({refusal!s:.300}). {remedy}")
 
     def _compare(self, examples: int | Sequence[Any]) -> Difference | None:
         comparison = Comparison(self._factory, _time_limit)
         if not isinstance(examples, int):
-            return comparison.find([*examples], range(1, len(examples)))
+            return comparison.find(
+                [self._types.read(it).value for it in examples], range(1, len(examples))
+            )
         generated = min(examples, 2 * _COMPARED)
-        codecs = {class_in(of).__name__: codec for of, codec in self._codecs.items()}
+        codecs = {class_in(of).__name__: codec for (_, of), codec in self._types.codecs.items()}
 
         def generate() -> list[list[Any]]:
             self._search(generated, shrink_runs=0)
             # Encoded, because not every argument can be pickled.
             return [[*map(encode, run.steps)] for run in self._passed if self._failure is None]
 
-        def encode(step: Any) -> Any:
-            name = step.__class__.__name__
-            return step if isinstance(step, int | float) else (name, codecs[name].encode(step))
+        def encode(step: Step) -> Any:
+            name, value = step.value.__class__.__name__, step.value
+            return value if step.action == "advance" else (name, codecs[name].encode(value))
 
         def decode(step: Any) -> Any:
             return step if isinstance(step, int | float) else codecs[step[0]].decode(step[1])
@@ -183,7 +208,7 @@ class Search:
                 return difference
         return None
 
-    def _fails(self, steps: Iterable[Any]) -> bool:
+    def _fails(self, steps: Iterable[Step]) -> bool:
         try:
             self._run(_Run(self._factory), steps)
         except _Failed:
@@ -235,27 +260,30 @@ class Search:
             if not self._passed and self._failure is None:
                 raise
 
-    def _generate(self, data: st.DataObject, run: _Run) -> Iterator[Any]:
-        kinds = [*self._codecs, *(of for of in self._codecs if issubclass(class_in(of), Command))]
+    def _generate(self, data: st.DataObject, run: _Run) -> Iterator[Step]:
+        codecs = self._types.codecs
+        commands = [kind for kind in codecs if kind[0] == "execute"]
+        kinds: list[tuple[Action, Any]] = [*codecs, *commands, ("advance", float)]
 
         # One strategy draws all of a step, so that Hypothesis can delete the step as a unit.
         @st.composite
-        def steps(draw: st.DrawFn) -> list[Any] | None:
+        def steps(draw: st.DrawFn) -> list[Step] | None:
             if not draw(st.integers(0, _MAX_STEPS)):
                 return None
-            if (of := draw(st.sampled_from([*kinds, float]))) is float:
-                return [run.until_timer(draw(st.sampled_from(_DELAYS)))]
+            action, of = draw(st.sampled_from(kinds))
+            if action == "advance":
+                return [Step(action, run.until_timer(draw(st.sampled_from(_DELAYS))))]
             for _ in range(_ATTEMPTS):
                 try:
                     request = run.values.draw(draw, of)
-                    self._codecs[of].encode_checked(request)
+                    codecs[action, of].encode_checked(request)
                 except HypothesisException:
                     raise
                 except Exception as error:  # noqa: BLE001 - a caller could not send it either
                     self._refusals.setdefault(of, error)
                 else:
                     self._refusals[of] = None
-                    return [request]
+                    return [Step(action, request)]
             return []
 
         for _ in range(_MAX_STEPS):
@@ -263,15 +291,26 @@ class Search:
                 return
             yield from drawn
 
-    def _run(self, run: _Run, steps: Iterable[Any]) -> None:
+    def _run(self, run: _Run, steps: Iterable[Step]) -> None:
         with self._checking(run):
             self._require_invariant(run)
         for step in steps:
             with self._checking(run), _time_limit():
                 run.take(step)
                 self._require_invariant(run)
+        if not self._is_machine and run.times_ms:
+            with self._checking(run):
+                self._replay(run)
         if self._failure is None:
             self._passed.append(run)
+
+    def _replay(self, run: _Run) -> None:
+        """Check the commands of a `StateMachine` as a whole, after each step has passed."""
+        commands = [step.value for step in run.steps if step.action == "execute"]
+        script = partial(Script, commands=commands, version=run.version, times_ms=run.times_ms)
+        self._hash_seeds.require_agreement(script(self._portable_factory))
+        if run.machine.supports_snapshots:
+            check_snapshots(script(self._factory, queries=run.queries), _SNAPSHOTS)
 
     def _require_invariant(self, run: _Run) -> None:
         result = None if self._invariant is None else self._invariant(run.machine)
@@ -287,12 +326,14 @@ class Search:
                 self._failure = run, error
             raise _Failed from error
 
-    def _report(self, sequence: Sequence[Any], problem: str) -> str:
+    def _report(self, sequence: Sequence[Step], problem: str) -> str:
         source = Source()
-        steps = "".join(
-            f"    {source.of(step)},{'  # seconds pass' * isinstance(step, int | float)}\n"
-            for step in sequence
-        )
+        steps = ""
+        for step in sequence:
+            code = source.of(step.value)
+            if self._types.needs_action(step):
+                code = f"({step.action!r}, {code})"
+            steps += f"    {code},{'  # seconds pass' * (step.action == 'advance')}\n"
         arguments = source.name(self._factory, "factory")
         if self._invariant is not None:
             arguments += f", invariant={source.name(self._invariant, 'invariant')}"

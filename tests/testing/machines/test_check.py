@@ -16,7 +16,6 @@ from pydantic import AwareDatetime, BaseModel, Field
 
 from mosaik import Digest, Machine, Since, command, query
 from mosaik.errors import ConfigError
-from mosaik.machines import Counter
 from mosaik.testing import MachineHarness, check_machine
 from mosaik.testing.machines import search
 from mosaik.testing.machines.values import Source
@@ -168,7 +167,7 @@ def test_check_interrupts_a_command_that_loops(monkeypatch: pytest.MonkeyPatch) 
     assert "TimeoutError" in report_of(Spin, examples=[Spin.spin()])
 
 
-@pytest.mark.parametrize("factory", [Total(), Counter])
+@pytest.mark.parametrize("factory", [Total(), dict])
 def test_check_refuses_what_does_not_create_a_machine(factory: Any) -> None:
     with pytest.raises(ConfigError, match="takes the class of a Machine"):
         check_machine(factory)
