@@ -33,10 +33,14 @@ def printable(text: str) -> str:
     )
 
 
-class Lines(str):
-    """The last argument of a log message, if it has several lines, such as a stack. They are indented."""
+class Lines:
+    """The last argument of a log message, if its text has several lines. They are kept, and indented."""
 
-    __slots__ = ()
+    def __init__(self, value: object) -> None:
+        self.value: Final = value
+
+    def __str__(self) -> str:
+        return str(self.value)
 
 
 def _escape(record: logging.LogRecord) -> bool:
@@ -46,7 +50,7 @@ def _escape(record: logging.LogRecord) -> bool:
         return True
     if not message.isprintable():
         last = record.args[-1] if isinstance(record.args, tuple) and record.args else None
-        block = last if isinstance(last, Lines) and message.endswith(last) else ""
+        block = str(last) if isinstance(last, Lines) and message.endswith(str(last)) else ""
         record.msg, record.args = printable(message.removesuffix(block)) + _indented(block), ()
     if record.exc_info and (error := record.exc_info[1]) is not None:
         record.exc_text = _format_traceback(error)  # A formatter uses this if it is set.

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import Network
-from mosaik.client.settings import _TicketReader
+from mosaik import GroupKey, Network
+from mosaik.cli import main
+from mosaik.client.settings import _TicketReader, read_settings
+from mosaik.config import Config
 from mosaik.discovery import ticket_file
 from mosaik.discovery.ticket_file import CLOCK_SKEW, TicketFile
 from mosaik.machines import NoOp
@@ -159,6 +161,19 @@ async def test_client_withholds_foreign_content(holder: Holder) -> None:
     for content in (holder.first.data, TICKETS.build(OTHER).data, b"hunter2"):
         holder.path.write_bytes(content)
         assert read() == [holder.first]
+
+
+@pytest.mark.parametrize("section", ["[clients]\nidentity_file = 'identity'", ""])
+def test_configured_client_without_issuer_keys_withholds_a_foreign_token(
+    section: str, tmp_path: Path
+) -> None:
+    GroupKey.generate().write_file(tmp_path / "key")
+    assert main(["key", "generate", str(tmp_path / "identity"), "--kind", "identity"]) == 0
+    (tmp_path / "token").write_bytes(TICKETS.build(OTHER).data)
+    (tmp_path / "mosaik.toml").write_text(
+        f"[network]\nname = 'test'\n[group]\nkey_file = 'key'\n{section}\nticket_file = 'token'\n"
+    )
+    assert read_settings(Config.load(tmp_path / "mosaik.toml", environ={}))["tickets"]() == []
 
 
 async def test_slow_read_does_not_undo_a_reload(holder: Holder) -> None:

@@ -8,7 +8,7 @@ import click
 
 from mosaik._system.fs import exists, is_dir
 from mosaik.admin.node_store import with_credentials
-from mosaik.admin.rebind import RebindResult, add_validators, rebind_store
+from mosaik.admin.rebind import RebindResult, rebind_store, set_validators
 from mosaik.cli.config import load_config, load_group, load_key
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import (
@@ -20,7 +20,8 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import print_json
 from mosaik.client.settings import select_group
-from mosaik.encoding.digest import short
+from mosaik.discovery.node_tickets import build_validator
+from mosaik.encoding.digest import SHORT_LENGTH, short
 from mosaik.errors import ConfigError
 from mosaik.state_machine.protocol.factory import call_named
 from mosaik.storage import LogIdentity
@@ -39,7 +40,7 @@ from mosaik.transport.identity import KEY_NAME, Identity
     "--require-ticket",
     metavar="MODULE:FUNCTION",
     multiple=True,
-    help="Change nothing but to add the validator that this function returns. May be repeated.",
+    help="A function that returns a validator which the application requires in code. Repeat it for each.",
 )
 @encryption_option
 @json_option
@@ -62,8 +63,9 @@ def rebind(
     If no log has the configured key, the log with the configured machine moves to that key. To change the
     key without stopping the nodes, use `mosaik key rotate` instead.
 
-    A validator that the application passes in code is not in the configuration. Name it with
-    --require-ticket, which also works for a collection.
+    A validator that the application passes in code is not in the configuration. Name each such validator
+    with --require-ticket, in the application's order. The command then changes only the validators, and needs
+    neither the key nor the machine, so it also works for a collection.
 
     Stop every node, change its configuration, and run this command on it. Only then restart the nodes.
     Nodes with different group ids do not find each other.
@@ -97,8 +99,9 @@ def rebind(
     with closing(Identity.in_directory(directory, allow_group_access=allow_group_access)) as node:
         snapshots = config.snapshots.url
         if require_ticket:
-            validators = [_load_validator(name) for name in require_ticket]
-            result = add_validators(
+            from_file = build_validator(config.group, allow_group_access=allow_group_access)
+            validators = [*filter(None, [from_file]), *map(_load_validator, require_ticket)]
+            result = set_validators(
                 url, directory, node.peer, validators, group=group or None, snapshots=snapshots
             )
         else:
@@ -143,4 +146,6 @@ def _print_result(result: RebindResult, as_json: bool) -> None:
     else:
         click.echo(f"group {short(old_group)} is now {short(new_group)}")
         for name, (old, new) in result.changes.items():
-            click.echo(f"  {name}: {'not set' if old is None else old} -> {new}")
+            # The output may end up in a deployment's log, and rights follow from these hashes.
+            end = SHORT_LENGTH if name == "key" or name.startswith("ticket.") else None
+            click.echo(f"  {name}: {'not set' if old is None else old[:end]} -> {new[:end]}")

@@ -537,10 +537,9 @@ class ConsensusConfigBuilder:
 def with_validators(
     components: Mapping[str, str], validators: Iterable[TicketValidator]
 ) -> dict[str, str]:
-    """Return the components of a group id, followed by those of further validators."""
-    first = sum(name.startswith("ticket.") for name in components)
-    added = {f"ticket.{n}": signature_of(each).hex() for n, each in enumerate(validators, first)}
-    return {**components, **added}
+    """Return the components of a group id, with these validators in place of any others."""
+    kept = {name: value for name, value in components.items() if not name.startswith("ticket.")}
+    return kept | {f"ticket.{n}": signature_of(each).hex() for n, each in enumerate(validators)}
 
 
 def shown_components(components: Mapping[str, str]) -> dict[str, str]:

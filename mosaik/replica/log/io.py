@@ -205,8 +205,10 @@ class LogIO:
         if not self.write_error:
             detail = f"{reason}; waiting until the store accepts writes again"
             if blocker == "store_stalled":
-                detail = Lines(detail + running_calls())
-            self._activity.record(blocker, "writes are blocked", logging.ERROR, detail=detail)
+                detail += running_calls()
+            self._activity.record(
+                blocker, "writes are blocked", logging.ERROR, detail=Lines(detail)
+            )
         self.blocker = blocker
         self.write_error = f"this node's store cannot be written: {reason}"
         self._on_blocked(blocker)

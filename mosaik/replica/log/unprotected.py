@@ -39,7 +39,8 @@ def _refuse(config: GroupConfig) -> None:
             f"the collection {name!r}" if name else "the group",
             "Pass the validator to require_ticket() of a group or as tickets=[validator] of a "
             "collection, or set [group] issuer_keys. That changes the group id, so stop every member "
-            "first. A member that has a durable log says in its status how to keep the data",
+            "first, and keep durable data with `mosaik log rebind --require-ticket`. If this node had a "
+            "log of the group, check that its data directory is mounted",
         )
 
 

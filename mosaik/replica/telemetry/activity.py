@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
-from mosaik._util.logging import get_logger
+from mosaik._util.logging import Lines, get_logger
 from mosaik.encoding.digest import describe_group
 from mosaik.errors import MosaikError
 from mosaik.primitives.ids import Digest
@@ -283,7 +283,7 @@ class Activity:
         message: str,
         level: int = logging.INFO,
         *,
-        detail: str = "",
+        detail: str | Lines = "",
         **fields: object,
     ) -> None:
         """Add an event to the timeline and log it.

@@ -208,7 +208,7 @@ def test_rebind_moves_the_log_to_an_unrelated_key(
 
     settings.write_text(text)
     assert main(["log", "rebind", "--config", str(settings)]) == 0
-    assert f"key: {KEY.lineage.hex()} -> {new.lineage.hex()}" in capsys.readouterr().out
+    assert f"key: {KEY.lineage.short} -> {new.lineage.short}\n" in capsys.readouterr().out
     assert add(tmp_path / "node", "sqlite", key=new) == 2
     assert [each.key for each in Manifest(tmp_path / "node").entries()] == [new.lineage.hex()]
 

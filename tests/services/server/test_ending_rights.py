@@ -87,4 +87,8 @@ async def test_connection_ends_with_its_right(
     assert not link.closed, "the first checks have ended a valid connection"
 
     await end(Connected(member, ours, theirs, monkeypatch))
-    assert await close_code(link) == CloseReason.NOT_ALLOWED
+    if (kind, brief) == ("operator", "member"):
+        await asyncio.sleep(1.1)
+        assert not link.closed, "a backup would fail although the member renews its ticket in time"
+    else:
+        assert await close_code(link) == CloseReason.NOT_ALLOWED
