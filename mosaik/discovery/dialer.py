@@ -22,7 +22,6 @@ import logging
 import math
 import random
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
-from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog, get_logger
@@ -33,7 +32,7 @@ from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.errors import ConfigError, DialCause, DialError
 from mosaik.primitives.ids import PeerId
-from mosaik.transport.address import HostPort
+from mosaik.transport.address import HostPort, is_host_name
 
 #: A link that lasted this many seconds resets the peer's backoff.
 _STABLE_LINK_AGE: Final = 10.0
@@ -66,6 +65,8 @@ class BootstrapStatus(NamedTuple):
         peers: The current neighbours that answered at a bootstrap address.
         is_searching: Answers to mDNS may still arrive, or a node that has answered is being dialled.
         uses_mdns: The node also looks for peers by mDNS.
+        listen_problem: Why peers probably cannot reach this node, with the remedy. It is empty if no
+            reason is known, or if a peer has reached this node.
     """
 
     addresses: tuple[str, ...] = ()
@@ -74,6 +75,7 @@ class BootstrapStatus(NamedTuple):
     peers: frozenset[PeerId] = frozenset()
     is_searching: bool = False
     uses_mdns: bool = False
+    listen_problem: str = ""
 
 
 class _Target(NamedTuple):
@@ -290,12 +292,9 @@ class NeighbourDialer:
 def _is_hostname(address: str) -> bool:
     """Return True if the address has a host name, which may resolve to several nodes."""
     try:
-        ip_address(HostPort.parse(address).host)
+        return is_host_name(HostPort.parse(address).host)
     except ConfigError:
         return False  # not a TCP address
-    except ValueError:
-        return True
-    return False
 
 
 class _LastWarning(NamedTuple):

@@ -42,6 +42,10 @@ _CLOCK_CHECK_INTERVAL: Final = 5.0
 #: The wall clock counts as stepped if it moves by more than this against the monotonic clock. Peers
 #: tolerate a larger drift.
 _CLOCK_STEP_MS: Final = 10_000
+#: Seconds after its start in which a node expects that its peers are still starting too.
+_START_GRACE: Final = 10.0
+#: The most addresses for which the node remembers who answered. The oldest are evicted.
+_MAX_ANSWERED: Final = 1024
 
 log = get_logger("mosaik.discovery")
 T = TypeVar("T")
@@ -91,6 +95,7 @@ class DiscoveryService(Discovery):
         name: The node's name; see `PeerEntry`.
         badges: The group keys whose users' entries are handled first.
         mdns: The search on the local network, not yet started, or None.
+        listen_problem: Returns why peers probably cannot reach the transport, or "".
         now_ms: Returns the wall clock, in milliseconds since 1970.
     """
 
@@ -106,6 +111,7 @@ class DiscoveryService(Discovery):
         name: str = "",
         badges: Badges | None = None,
         mdns: Mdns | None = None,
+        listen_problem: Callable[[], str] = str,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
         #: Returns the validators of the node's running groups, whose tickets must be kept.
@@ -130,6 +136,13 @@ class DiscoveryService(Discovery):
         self._address_book = AddressBook(address_book)
         bootstrap = tuple(bootstrap)
         self._dial_log = DialLog(bootstrap, self._loop.time)
+        self._started_at = self._loop.time()
+        self._listen_problem = listen_problem
+        self._has_logged_listen_problem = False
+        #: The peer that last answered at each address that the application has named.
+        self._answered: dict[str, PeerId] = {}
+        #: The peers that said goodbye and have not returned, as an ordered set. It outlasts tombstones.
+        self._departed: dict[PeerId, None] = {}
         self._dialer = NeighbourDialer(
             self._config,
             connect=self._connect,
@@ -168,10 +181,21 @@ class DiscoveryService(Discovery):
 
     def bootstrap_status(self) -> BootstrapStatus:
         status = self._dialer.status(self._gossip.neighbours)
+        if problem := self._listen_problem():
+            status = status._replace(listen_problem=problem)
         if self._mdns is None:
             return status
         is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())
         return status._replace(is_searching=self._mdns.is_waiting or is_dialling, uses_mdns=True)
+
+    def addresses_of(self, entry: PeerEntry) -> tuple[str, ...]:
+        """Return a peer's announced addresses, and then those at which this node has authenticated it.
+
+        A peer behind a NAT announces only its private address. The announced addresses still come first,
+        because a bootstrap address may be a load balancer, which should not carry a group's traffic.
+        """
+        answered = (address for address, peer in self._answered.items() if peer == entry.peer)
+        return tuple(dict.fromkeys((*entry.addresses, *answered)))
 
     def events(self) -> Events:
         events = Events(self._config.events_backlog, self._event_readers)
@@ -324,6 +348,7 @@ class DiscoveryService(Discovery):
 
     def accept(self, link: Link) -> None:
         """Take over an incoming link for the discovery protocol."""
+        self._listen_problem = str  # A peer has reached this node.
         self._announce_addresses()
         self._gossip.adopt(link)
 
@@ -347,6 +372,8 @@ class DiscoveryService(Discovery):
         timeout: float,
     ) -> Link:
         """Call `Transport.dial`, and log its `DialError` at a bounded rate."""
+        # A dial of a peer that is away may time out only after the peer has returned.
+        was_away = self._is_away(address, expect)
         try:
             link = await self._transport.dial(
                 address, protocol, expect=expect, avoid=avoid, timeout=timeout
@@ -354,15 +381,54 @@ class DiscoveryService(Discovery):
         except DialError as error:
             if expect is not None:
                 self._dialer.on_unreachable(expect)
-                expected = self._table.tombstone(expect) is not None  # the peer departed
-                expected |= any(peer == expect for peer, _ in self._new_hints())  # it may be stale
-            else:
-                # A bootstrap list may include this node, and a host name may have no unknown nodes.
-                expected = error.cause is DialCause.SELF or avoid != ()
+            # A host name may have no unknown nodes.
+            expected = avoid != () or self._is_expected(address, expect, error.cause, was_away)
             self._dial_log.record_failure(address, error, expected=expected)
+            if not (expected or self._has_logged_listen_problem) and self._listen_problem():
+                self._has_logged_listen_problem = True
+                log.warning("%s", self._listen_problem())
             raise
         self._dial_log.record_success(address)
+        if expect is None:
+            self._answered[address] = link.remote
+            if len(self._answered) > _MAX_ANSWERED:
+                del self._answered[next(iter(self._answered))]
         return link
+
+    def _is_away(self, address: str, expect: PeerId | None) -> bool:
+        """Return True if the peer that a dial is meant for has said goodbye, and has not returned."""
+        return (expect or self._answered.get(address)) in self._departed
+
+    def _is_expected(
+        self, address: str, expect: PeerId | None, cause: DialCause, was_away: bool
+    ) -> bool:
+        """Return True if a failed dial is no sign of a fault, and so deserves no warning."""
+        if cause is DialCause.OTHER_NETWORK:
+            return False
+        if expect is None and cause is DialCause.SELF:
+            return True  # A bootstrap list may include this node.
+        if was_away or self._is_away(address, expect):
+            return True
+        peer = expect or self._answered.get(address)
+        known = None if peer is None else self._table.get(peer)
+        if known is None:
+            return self._is_expected_of_unknown_peer(expect, cause)
+        if expect is None:
+            return False
+        announced, usable = known.entry.addresses, self.addresses_of(known.entry)
+        if address not in usable:
+            return True  # The peer has moved since the dial began.
+        # A connected peer may be behind a NAT. Its other address comes next, and warns if it fails.
+        return address in announced and usable != announced and expect in self._gossip.neighbours
+
+    def _is_expected_of_unknown_peer(self, expect: PeerId | None, cause: DialCause) -> bool:
+        if any(peer == expect for peer, _ in self._new_hints()):
+            return True  # The hint may be stale.
+        if cause in (DialCause.WRONG_PEER, DialCause.SELF):
+            # A former member in the address book has been replaced by another node.
+            return any(peer == expect for peer, _ in self._absent_peers(False))
+        is_starting = self._loop.time() < self._started_at + _START_GRACE
+        return is_starting and cause in (DialCause.REFUSED, DialCause.DNS)
 
     def _announce_addresses(self) -> None:
         """Update this node's entry if its addresses have changed, which any new link can cause."""
@@ -437,6 +503,7 @@ class DiscoveryService(Discovery):
 
     def entry_accepted(self, entry: PeerEntry, result: UpsertResult) -> None:
         new = result is UpsertResult.NEW
+        self._departed.pop(entry.peer, None)
         if new or entry.version.update_ms - entry.version.start_ms < 1000:
             self._dialer.forget(entry.peer)
             self._dialer.wake()
@@ -446,7 +513,11 @@ class DiscoveryService(Discovery):
         self._subscribers.publish(entry.peer)
         self._schedule_notify()
 
-    def peer_departed(self, peer: PeerId) -> None:
+    def peer_departed(self, peer: PeerId, *, said_goodbye: bool = False) -> None:
+        if said_goodbye:
+            self._departed[peer] = None
+            if len(self._departed) > self._config.max_peers:
+                del self._departed[next(iter(self._departed))]
         self._dialer.forget(peer)
         self._event_readers.publish(PeerDeparted(peer))
         self._subscribers.publish(peer)

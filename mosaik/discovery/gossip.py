@@ -71,7 +71,7 @@ class GossipHandler(Protocol):
 
     def entry_accepted(self, entry: PeerEntry, result: UpsertResult) -> None: ...
 
-    def peer_departed(self, peer: PeerId) -> None: ...
+    def peer_departed(self, peer: PeerId, *, said_goodbye: bool = False) -> None: ...
 
     def own_entry_superseded(self, version: PeerVersion) -> None:
         """Handle an entry or departure of this node that supersedes its current entry."""
@@ -396,5 +396,5 @@ class Gossip:
             return
         tombstone = Tombstone(departure.version, raw, now + retention)
         if self._table.depart(departure.peer, tombstone):
-            self._handler.peer_departed(departure.peer)
+            self._handler.peer_departed(departure.peer, said_goodbye=True)
         self._forward(departure.peer, DepartureMessage(raw), neighbour)

@@ -1,7 +1,7 @@
 """Network addresses in the form `host:port`, with IPv6 hosts in brackets."""
 
 import socket
-from ipaddress import IPv4Address, ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple, Self
 
 from mosaik.errors import ConfigError, NetworkError
@@ -44,6 +44,30 @@ def _is_resolvable(host: str) -> bool:
     except UnicodeError:
         return False
     return True
+
+
+def is_host_name(host: str) -> bool:
+    """Return True if the host is a name, and not an IP address."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return True
+    return False
+
+
+def parse_ip(host: str) -> IPv4Address | IPv6Address:
+    """Parse an IP address, or raise `ValueError`."""
+    address = ip_address(host)
+    # A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+def accepted_versions(listening: socket.socket) -> tuple[int, ...]:
+    """Return the IP versions in which a bound socket accepts connections."""
+    bound = parse_ip(listening.getsockname()[0])
+    if bound.version == 4 or not bound.is_unspecified:
+        return (bound.version,)
+    return (6,) if listening.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY) else (6, 4)
 
 
 def source_key(host: str) -> bytes:

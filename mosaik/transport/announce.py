@@ -24,7 +24,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from mosaik._system.interfaces import interface_addresses
-from mosaik.transport.address import HostPort
+from mosaik.transport.address import HostPort, accepted_versions, parse_ip
 
 _Ip = IPv4Address | IPv6Address
 
@@ -44,26 +44,25 @@ class AnnouncedAddresses:
         self, listening: socket.socket, bootstrap: Iterable[HostPort], source: str | None
     ) -> None:
         self._port: int = listening.getsockname()[1]
-        if listening.family == socket.AF_INET:
-            self._versions: tuple[int, ...] = (4,)
-        elif listening.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
-            self._versions = (6,)
-        else:
-            self._versions = (6, 4)
+        self._versions = accepted_versions(listening)
         self._source = source
         self._bootstrap: list[_Ip] = []
         for address in bootstrap:
             with suppress(ValueError):  # a host name
-                self._bootstrap.append(_ip(address.host))
+                self._bootstrap.append(parse_ip(address.host))
         self._link_hosts: list[_Ip] = []
         loopback = "127.0.0.1" if self._versions == (4,) else "::1"
-        self._loopback = ip_address(loopback if _is_assigned(_ip(loopback)) else "127.0.0.1")
+        self._loopback = ip_address(loopback if _is_assigned(parse_ip(loopback)) else "127.0.0.1")
         self._cached = [self._loopback]
 
     def record_link(self, local: str, remote: str) -> None:
         """Record the local and remote IP addresses of an established link."""
-        host = _ip(local)
-        if host != _ip(remote) and host not in self._link_hosts and self._filter_usable([host]):
+        host = parse_ip(local)
+        if (
+            host != parse_ip(remote)
+            and host not in self._link_hosts
+            and self._filter_usable([host])
+        ):
             self._link_hosts = [*self._link_hosts, host][-_MAX_ADDRESSES:]
 
     def current(self) -> tuple[str, ...]:
@@ -87,7 +86,7 @@ class AnnouncedAddresses:
                 if self._source is not None:
                     probe.bind((self._source, 0))
                 probe.connect((str(target), 9))
-                yield _ip(probe.getsockname()[0])
+                yield parse_ip(probe.getsockname()[0])
 
     def _filter_usable(self, hosts: Iterable[_Ip]) -> list[_Ip]:
         """Return the distinct addresses that the socket listens on and that another host can dial."""
@@ -99,12 +98,6 @@ class AnnouncedAddresses:
             # unusable without the dialler's zone id
             and not (host.version == 6 and host.is_link_local)
         ]
-
-
-def _ip(host: str) -> _Ip:
-    address = ip_address(host)
-    # A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
-    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
 def _datagram_socket(host: _Ip) -> socket.socket:

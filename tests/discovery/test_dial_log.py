@@ -10,12 +10,13 @@ from contextlib import AsyncExitStack
 import pytest
 
 from mosaik import Network
-from mosaik.discovery import DiscoveryConfig
+from mosaik.discovery import DiscoveryConfig, discovery
 from mosaik.discovery.dialer import DialLog
 from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing import free_ports
 from mosaik.transport import resolver
+from tests.discovery.conftest import Attacker, Net
 from tests.support.probes import discovery_of
 from tests.waiting import until
 
@@ -41,6 +42,7 @@ async def test_each_bootstrap_failure_is_logged_with_its_cause(
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(resolver, "_getaddrinfo", unknown)
+    monkeypatch.setattr(discovery, "_START_GRACE", 0)
     async with AsyncExitStack() as stack:
         other = await stack.enter_async_context(Network("other"))
         web = await stack.enter_async_context(await asyncio.start_server(web_server, "127.0.0.1"))
@@ -97,3 +99,66 @@ def test_announced_addresses_share_one_warning_a_second_and_do_not_hide_bootstra
     now = 1
     log.record_failure("peer:7", DialError("peer:7"))
     assert warnings(caplog) == ["peer:0", "bootstrap:1", "peer:7"]
+
+
+async def test_peer_that_said_goodbye_draws_no_warning_even_after_its_tombstone_expires(
+    net: Net, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(discovery, "_START_GRACE", 0)
+    first, second = await net.full(2, announce_interval=0.2)
+    await first.close()
+    await until(lambda: not second.knows(first.peer))
+    net.clock.ms += 3_600_000
+    await asyncio.sleep(1)
+    assert warnings(caplog) == []
+
+
+async def test_peer_that_crashes_after_an_orderly_restart_draws_a_warning(
+    net: Net, caplog: pytest.LogCaptureFixture
+) -> None:
+    first, second = await net.full(2)
+    await first.close()
+    await until(lambda: not second.knows(first.peer))
+    net.clock.ms += 1000
+    first = await net.node(secret=first.secret)
+    await until(lambda: second.knows(first.peer))
+    assert warnings(caplog) == []
+    await first.crash()
+    await until(lambda: warnings(caplog), within=5)
+
+
+async def test_bootstrap_node_that_has_not_started_draws_a_warning_only_after_a_while(
+    net: Net, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await net.node(["memory:late"])
+    await asyncio.sleep(0.2)
+    assert warnings(caplog) == []
+    monkeypatch.setattr(discovery, "_START_GRACE", 0.2)
+    await until(lambda: warnings(caplog))
+
+
+async def test_outdated_address_draws_a_warning_only_while_the_peer_announces_it(
+    net: Net, caplog: pytest.LogCaptureFixture
+) -> None:
+    first, second = await net.full(2)
+    with pytest.raises(DialError):
+        await second.discovery.dial_logged("memory:former", "x", first.peer, timeout=1)
+    assert warnings(caplog) == []
+    net.hub.isolate(first.peer)
+    with pytest.raises(DialError) as failure:
+        await second.discovery.dial_logged(first.address, "x", first.peer, timeout=1)
+    assert str(failure.value) in warnings(caplog)
+
+
+@pytest.mark.parametrize("is_replaced", [True, False])
+async def test_former_member_draws_a_warning_unless_another_node_has_its_address(
+    net: Net, is_replaced: bool, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(discovery, "_START_GRACE", 0)
+    node, successor = await net.full(2)
+    address = successor.address if is_replaced else "memory:gone"
+    former = Attacker(net).entry(addresses=(address,))
+    node.discovery._address_book.record(former)
+    with pytest.raises(DialError):
+        await node.discovery.dial_logged(address, "x", former.peer, timeout=1)
+    assert (warnings(caplog) == []) is is_replaced

@@ -41,6 +41,18 @@ async def test_restart_of_the_producers_node_is_a_gap(nodes: Nodes) -> None:
     assert reader.gaps == [Gap(secret.peer, 0, is_exact=False)]
 
 
+async def test_gap_of_unknown_size_is_logged_without_a_count(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    consumer, secret = consumer_of(await nodes.start()).build(), SecretKey.generate()
+    for number in range(2):
+        node = await nodes.start(identity=secret)
+        await produce_once(node, number)
+        await node.close()
+    assert [await consumer.recv(), await consumer.recv()] == [0, 1]
+    assert "may have missed items" in caplog.text
+
+
 @pytest.mark.parametrize("loses_links", [False, True])
 async def test_node_that_comes_and_goes_while_the_consumer_is_away_is_a_gap(
     nodes: Nodes, loses_links: bool

@@ -147,6 +147,9 @@ class FakeNode:
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
         return self.world.entries.get(peer)
 
+    def addresses_of(self, entry: PeerEntry) -> tuple[str, ...]:
+        return entry.addresses
+
     def neighbours(self) -> Collection[PeerId]:
         return ()
 

@@ -34,7 +34,7 @@ from typing import Final, NamedTuple
 from mosaik._util.pacing import Backoff, TurnQueue, jittered, run_scans
 from mosaik.consensus import View
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
 from mosaik.replica.identity.config import ConsensusConfig
 
 #: Seconds for which the failure of a dial also counts for the groups that would repeat it.
@@ -154,7 +154,8 @@ class PeerSearch:
     """The scheduler of dials to unverified peers.
 
     ``candidates`` is called before each attempt. ``admits`` checks a peer's tickets, which may be slow.
-    ``attempt`` dials one address, and returns True if there is a bond afterwards.
+    ``attempt`` dials one address, and returns True if there is a bond afterwards. ``addresses_of`` returns
+    the addresses that successive attempts take in turn.
     """
 
     def __init__(
@@ -163,11 +164,13 @@ class PeerSearch:
         neighbours: Callable[[], Collection[PeerId]],
         admits: Callable[[SignedPeerEntry], bool],
         attempt: Callable[[PeerId, str], Awaitable[bool]],
+        addresses_of: Callable[[PeerEntry], tuple[str, ...]],
     ) -> None:
         self._candidates = candidates
         self._neighbours = neighbours
         self._admits = admits
         self._attempt = attempt
+        self._addresses_of = addresses_of
         self._retries: dict[PeerId, _RetryState] = {}
         self._tasks: dict[PeerId, asyncio.Task[None]] = {}
         self._awake = asyncio.Event()
@@ -208,7 +211,8 @@ class PeerSearch:
         return 0.0 if retry is None else retry.due
 
     async def _run_attempt(self, candidate: SignedPeerEntry, retry: _RetryState) -> None:
-        peer, addresses, attempts = candidate.entry.peer, candidate.entry.addresses, retry.attempts
+        peer, attempts = candidate.entry.peer, retry.attempts
+        addresses = self._addresses_of(candidate.entry)
         try:
             if not addresses or not await self._attempt(peer, addresses[attempts % len(addresses)]):
                 await asyncio.sleep(FAILURE_DELAY)  # Keep the slot, to avoid a busy loop.

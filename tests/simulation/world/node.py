@@ -21,7 +21,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
-from mosaik.primitives.peer import SecretKey, SignedPeerEntry
+from mosaik.primitives.peer import PeerEntry, SecretKey, SignedPeerEntry
 from mosaik.replica.bonds.wire import PROTOCOL as BONDS
 from mosaik.replica.identity.config import Observer
 from mosaik.replica.identity.key_uses import KeyUses
@@ -130,6 +130,9 @@ class _SimHost:
 
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
         return self._discovery.catalog().get_signed(peer)
+
+    def addresses_of(self, entry: PeerEntry) -> tuple[str, ...]:
+        return self._discovery.addresses_of(entry)
 
     def neighbours(self) -> Collection[PeerId]:
         return self._discovery.neighbours()

@@ -42,6 +42,7 @@ def find_problems(
         # Waiting is then no remedy.
         found = [each for each in found if each.code != "catching_up"]
     if not report.ended:
+        found = node.with_listen_problem(found, running)
         found = access.with_tickets(found, report)
         found += access.local_problems(running)
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))

@@ -1,7 +1,9 @@
-"""The problems of a node as a whole: its end, and delays of its event loop or its state machine."""
+"""The problems of a node as a whole: its end, its listen address, and delays of its work."""
 
 from collections.abc import Iterator
 from typing import Final
+
+from msgspec.structs import replace
 
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.state import LAG_SECONDS
@@ -41,6 +43,20 @@ TEXTS: Final = {
         "`apply` waits for, and use another member meanwhile. If all members report this, write less.",
     ),
 }
+
+#: What follows when peers cannot reach this node.
+_AFTER_WRONG_LISTEN: Final = ("not_bootstrapped", "no_quorum", "member_unreachable")
+
+
+def with_listen_problem(found: list[Problem], running: RunningGroup) -> list[Problem]:
+    """Name a listen address that peers cannot reach in the remedies of the problems that it causes."""
+    cause = running.node.bootstrap_status().listen_problem
+    return [
+        replace(each, remedy=f"{cause} If that does not help: {each.remedy}")
+        if cause and each.code in _AFTER_WRONG_LISTEN
+        else each
+        for each in found
+    ]
 
 
 def delay_problems(running: RunningGroup) -> Iterator[Problem]:
