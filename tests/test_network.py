@@ -339,8 +339,9 @@ def test_malformed_bootstrap_address_is_refused(bootstrap: Any, why: str) -> Non
 
 
 async def test_unreachable_bootstrap_address_is_logged_once(
-    caplog: pytest.LogCaptureFixture,
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("mosaik.discovery.discovery._START_GRACE", 0)
     caplog.set_level(logging.DEBUG, logger="mosaik.discovery")
     fast = DiscoveryConfig(initial_backoff=0.01, max_backoff=0.01)
     (port,) = free_ports(1)
