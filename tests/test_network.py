@@ -362,7 +362,7 @@ async def test_configured_tickets_are_required_and_presented(tmp_path: Path) -> 
     issuer = Es256SigningKey.random()
     issuer.verifying_key().write_file(tmp_path / "issuer.pub")
     (tmp_path / "mosaik.toml").write_text(
-        '[network]\nname = "test"\n'
+        '[network]\nname = "test"\ndata_dir = "data"\n'
         '[group]\nissuer_keys = ["issuer.pub"]\nissuer = "ops"\nticket_file = "ticket"\n'
     )
     async with Network.from_config(tmp_path / "mosaik.toml") as network:
