@@ -52,8 +52,8 @@ DICTS: Final[tuple[Any, ...]] = (dict, *FROZEN_DICTS)
 class Since:
     """Marks a field, an argument or a member of a union with the machine version that added it.
 
-    A plain `StateMachine` needs it for every addition. A `Machine` does not. The default of an argument with
-    this mark, or of a field within one, cannot change until the mark is dropped.
+    A plain `StateMachine` and the items of a stream need it for every addition. A `Machine` does not. The
+    default of an argument with this mark, or of a field within one, cannot change until the mark is dropped.
 
     A field is written as `note: Annotated[str, Since(2)] = ""` and must have a default. It is left
     out of the encoding while it equals that default, so code that predates it can decode the value.

@@ -147,7 +147,8 @@ class Consumer(StreamHandle, Generic[T]):
 
         Raises:
             StreamClosed: The consumer is closed.
-            CodecError: Every known producer has another item type. The consumer keeps trying.
+            CodecError: The item type of every known producer differs by more than its `Since` marks.
+                The consumer keeps trying.
         """
         if not self._ready or monotonic() > self._yield_at:
             await self._fill()

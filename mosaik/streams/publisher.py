@@ -11,6 +11,10 @@ When the ring drops a frame that a channel has not sent, the position jumps, and
 gap from the items' numbers. Frames stay in the ring after they were sent, so a consumer that reconnects
 continues where it was.
 
+A channel may have an older version of the item type; see `mosaik.streams.versions`. When such a channel
+reaches a frame, the frame is split in the ring into runs of items that need the same version. The channel
+skips the runs that are too new for it. Without such a channel, no item's version is ever computed.
+
 With backpressure, the ring keeps the frames that a connected channel has not sent, and `send` waits while
 those fill it.
 
@@ -25,32 +29,40 @@ import os
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import require_loop
-from mosaik.encoding.canonical import container_header
+from mosaik.encoding.canonical import container_header, split_encoded
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError, LinkClosed, MosaikError, ProtocolViolation
 from mosaik.primitives.peer import MAX_STREAMS, PeerEntry, SignedPeerEntry
 from mosaik.streams import wire
 from mosaik.streams.endpoint import SLICE, Channel, Endpoint, StreamNode, close_reason
 from mosaik.streams.settings import Settings
+from mosaik.streams.versions import ItemVersions, mismatch
 from mosaik.transport import CloseReason, Link
 
 #: Seconds for which closing waits until the consumers have everything.
 CLOSE_TIMEOUT: Final = 2.0
 #: The most frames that a channel sends in one turn of the event loop while it catches up.
 _FRAMES_PER_TURN: Final = 128
+#: The most items whose versions a channel computes in one turn, which takes a few milliseconds.
+_SPLIT_PER_TURN: Final = 128
 #: The bytes after which all channels together send no more in one turn.
 _BYTES_PER_TURN: Final = 4 * 1024 * 1024
 #: The most closed producers that a node remembers. Forgetting one causes a needless gap.
 _MAX_CLOSED: Final = 1024
+#: Seconds in which a consumer may connect with an older shape before the refusal counts as an error.
+_NEXT_OFFER: Final = 1.0
 
 
 class _Frame(NamedTuple):
     encoded: bytes
     items: int
     size: int
+    #: The version of the item type that each of the items needs, or 0 if that was not computed.
+    version: int
 
 
 class Publisher(Endpoint):
@@ -60,6 +72,7 @@ class Publisher(Endpoint):
 
     def __init__(self, node: StreamNode, settings: Settings) -> None:
         self.codec: Final = Codec[Any](settings.of, limit=wire.MAX_ITEM)
+        self.versions: Final = ItemVersions(self.codec)
         self.announcement: Final = settings.key.announcement(settings.name, node.peer)
         announced = node.discovery.me().streams
         if self.announcement in announced:
@@ -77,7 +90,7 @@ class Publisher(Endpoint):
         self.is_ready = self.is_online  # `append` may be called
         self.yield_at = math.inf  # the monotonic time after which a sender must let the loop run
         self._first_sent_at = math.inf
-        self._incarnation = os.urandom(wire.INCARNATION_SIZE)
+        self._incarnation = os.urandom(wire.INCARNATION_SIZE) + self.versions.whole_shape
         self._previous = node.closed_producers.get(self.announcement, (b"", 0.0))
         self._outlets: list[_Outlet] = []
         self._batch: list[bytes] = []
@@ -118,16 +131,30 @@ class Publisher(Endpoint):
             return
         if not self.head:
             self._first_sent_at = time.monotonic()
-        items = b"".join([container_header(0x90, 0xDC, count), *self._batch])
+        self.size += self._store(self.head, self._batch).size
         self._batch, self._batch_size = [], 0
-        encoded = wire.FROM_PRODUCER.encode(wire.ItemBatch(self.head, count, items))
-        self.ring[self.head] = _Frame(encoded, count, len(items))
         self.head += count
-        self.size += len(items)
-        self._ring_size += len(items)
         for outlet in self._outlets:
             outlet.send_frames()
         self.trim()
+
+    def _store(self, first: int, batch: list[bytes], version: int = 0) -> _Frame:
+        items = b"".join([container_header(0x90, 0xDC, len(batch)), *batch])
+        encoded = wire.FROM_PRODUCER.encode(wire.ItemBatch(first, len(batch), items))
+        frame = self.ring[first] = _Frame(encoded, len(batch), len(items), version)
+        self._ring_size += frame.size
+        return frame
+
+    def split_by_version(self, first: int) -> None:
+        """Turn a frame's first items into one frame for each run that needs the same version."""
+        frame = self.ring[first]
+        self._ring_size -= frame.size
+        _, parts = split_encoded(frame.encoded[-frame.size :])  # The items end the message.
+        items = [*map(bytes, parts or ())]
+        for version, run in groupby(items[:_SPLIT_PER_TURN], self.versions.needed_by):
+            first += self._store(first, [*run], version).items
+        if rest := items[_SPLIT_PER_TURN:]:
+            self._store(first, rest)
 
     def reserve(self, size: int) -> bool:
         """Count bytes that a channel is about to send. Return False if they must wait for the next turn."""
@@ -220,6 +247,7 @@ class Publisher(Endpoint):
         try:
             await outlet.authorize()
             self._check(request)
+            outlet.version = self.versions.by_shape[request.shape]
             outlet.position = self._start_of(request)
             proof = key.proof(name, link.binding, by_producer=True)
             accept = wire.Accept(
@@ -231,22 +259,25 @@ class Publisher(Endpoint):
             await outlet.serve(link)
         except MosaikError as error:
             link.close(*close_reason(error))
-            outlet.record_error(error)
+            if not await self._connects_with_another_shape(outlet, error):
+                outlet.record_error(error)
         finally:
             if outlet in self._outlets:
                 self._outlets.remove(outlet)
                 self.trim()
 
+    async def _connects_with_another_shape(self, outlet: Channel, error: MosaikError) -> bool:
+        """Return True if a consumer was refused for its shape, and has a channel soon afterwards."""
+        if outlet in self._outlets or close_reason(error)[0] != CloseReason.SCHEMA_MISMATCH:
+            return False
+        await asyncio.sleep(_NEXT_OFFER)
+        return any(each.entry.peer == outlet.entry.peer for each in self._outlets)
+
     def _check(self, request: wire.Subscribe) -> None:
         if self.is_closed:
             raise LinkClosed(CloseReason.STREAM_NOT_FOUND, "the producer has closed")
-        if request.shape not in (b"", self.shape):
-            of = getattr(self.settings.of, "__name__", self.settings.of)
-            raise LinkClosed(
-                CloseReason.SCHEMA_MISMATCH,
-                f"the consumer's item type differs from the producer's {of!s:.80}; use the same "
-                "fields on both ends, or give the changed type a stream of its own",
-            )
+        if request.shape not in self.versions.by_shape:
+            raise mismatch(self.settings.of)
         if len(self._outlets) >= (limit := self.settings.max_channels):
             reason = f"the producer has its maximum of {limit} consumers; see with_max_consumers()"
             raise LinkClosed(CloseReason.TOO_MANY, reason)
@@ -272,6 +303,7 @@ class _Outlet(Channel):
         super().__init__(publisher, entry)
         self.confirmed = 0  # the position that the consumer has reported
         self.confirm_at: int | None = None  # the position after which a flush needs a report
+        self.version = publisher.versions.newest  # of the item type
         self._publisher = publisher
         self._item_credit, self._byte_credit = credit.items, credit.size
 
@@ -308,17 +340,27 @@ class _Outlet(Channel):
         if publisher.settings.validators and time.time() >= self.valid_until:
             return  # The ticket may just have been revoked; `authorize` continues if not.
         self._skip_to(publisher.oldest)
-        sent = 0
+        sent: int = 0
+        has_split = ends_with_gap = False
+        is_older = self.version < publisher.versions.newest
         while self.position < publisher.head and self._item_credit > 0 and self._byte_credit > 0:
             frame = publisher.ring[self.position]
-            if sent == _FRAMES_PER_TURN:
+            must_split = is_older and not frame.version
+            if sent == _FRAMES_PER_TURN or (must_split and has_split):
                 publisher.node.loop.call_soon(self._catch_up)
                 break
+            if must_split:
+                publisher.split_by_version(self.position)
+                has_split = True
+                continue
+            sent += 1
+            if ends_with_gap := frame.version > self.version:
+                self._withhold(frame)
+                continue
             if not publisher.reserve(frame.size):
                 publisher.postponed[self] = None
                 break
             link.send(frame.encoded)
-            sent += 1
             self.position += frame.items
             self.items += frame.items
             self.size += frame.size
@@ -327,6 +369,16 @@ class _Outlet(Channel):
         if self.confirm_at is not None and self.position >= self.confirm_at:
             self.confirm_at = None
             self._send_progress()
+        elif ends_with_gap:
+            self._send_progress()
+
+    def _withhold(self, frame: _Frame) -> None:
+        self._skip_to(self.position + frame.items)
+        self._publisher.log.warning(
+            "%s withholds items from %s, which sees gaps: they need version %d of their type, and "
+            "that consumer has version %d; upgrade it",
+            *(self._publisher, self.entry.label, frame.version, self.version),
+        )
 
     def finish(self) -> None:
         """Tell the consumer where the stream ends, and close the link."""

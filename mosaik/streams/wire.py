@@ -4,7 +4,8 @@ The consumer dials and sends `Subscribe`. The producer answers with `Accept`, or
 reason. Then the producer sends `ItemBatch` and `Progress`, and the consumer sends `Credit`.
 
 A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid
-within one *incarnation*: a random id that each new producer chooses.
+within one *incarnation*: a random id that each new producer chooses. The shape of the producer's whole item
+type follows the random bytes, except in mosaik 0.14, which only compares incarnations.
 """
 
 from typing import Annotated, Final
@@ -18,6 +19,7 @@ from mosaik.primitives.peer import MAX_ENTRY_SIZE
 PROTOCOL: Final = "mosaik/streams/3"
 #: Seconds allowed for a dial, and for each message of the handshake.
 HANDSHAKE_TIMEOUT: Final = 5.0
+#: The number of random bytes with which an incarnation begins.
 INCARNATION_SIZE: Final = 16
 #: The maximum size of an encoded item, in bytes.
 MAX_ITEM: Final = 1024 * 1024
@@ -50,7 +52,7 @@ class Subscribe(_Message, frozen=True):
     proof: _Token
     #: The consumer's signed entry, which gossip may not have delivered yet.
     entry: bytes
-    #: A digest of the item type's encoding, or empty to accept any type.
+    #: A digest of the item type's schema in one of its versions, or empty to accept any type.
     shape: _Token
     incarnation: _Token
     credit: Credit

@@ -188,6 +188,7 @@ async def test_ends_with_different_types_are_both_told(
     consumer = consumer_of(second).build()
     with pytest.raises(CodecError, match="type differs"):
         await asyncio.wait_for(consumer.recv(), 30)
+    await until(lambda: producer.stats().errors)  # It waits for the offer of an older version.
     told = {
         it.getMessage().split()[1] for it in caplog.records if "type differs" in it.getMessage()
     }
