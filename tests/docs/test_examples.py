@@ -22,8 +22,9 @@ from tests.docs.pages import DOCS, ROOT, files
         ("replicated-sqlite", []),
         ("orders", ["fastapi", "uvicorn", "httpx", "django", "gunicorn"]),
         ("job-queue", ["fastapi", "uvicorn", "httpx", "celery", "redis"]),
+        ("order-book", ["lmdb", "rocksdict", "hypothesis"]),
     ],
-    ids=["replicated-sqlite", "orders", "job-queue"],
+    ids=["replicated-sqlite", "orders", "job-queue", "order-book"],
 )
 def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[str]) -> None:
     for module in modules:

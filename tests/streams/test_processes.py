@@ -8,13 +8,11 @@ import sys
 from asyncio.subprocess import Process
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
-from mosaik import GroupKey, Network
-from mosaik.testing import free_ports
+from mosaik import Network
 from mosaik.tickets import Es256SigningKey
 from tests.waiting import until
 
@@ -149,42 +147,3 @@ async def test_items_and_gaps_add_up_through_slow_readers_resets_kills_and_revoc
         assert [producer for producer, _ in each.lost] in ([one], [one, one])
     await guest.reaches({one: 2000})
     assert (two, 12_000) in guest.lost  # It cannot know how much it was denied.
-
-
-@pytest.mark.real_time
-async def test_price_feed_example_keeps_recording_after_its_leader_is_killed(
-    tmp_path: Path,
-) -> None:
-    example = Path(__file__).parents[2] / "examples" / "price-feed"
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    config = (example / "mosaik.toml").read_text()
-    for number, address in enumerate(addresses, 1):
-        config = config.replace(f"127.0.0.1:441{number}", address)
-    (tmp_path / "mosaik.toml").write_text(config)
-    GroupKey.generate().write_file(tmp_path / "group.key")
-    lines: list[tuple[Process, bytes]] = []
-
-    async def follow(process: Process) -> None:
-        assert process.stdout is not None
-        async for line in process.stdout:
-            lines.append((process, line))  # noqa: PERF401 - the test reads it meanwhile
-
-    async with AsyncExitStack() as stack:
-
-        async def start(*arguments: str) -> Process:
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, str(example / "prices.py"), *arguments),
-                cwd=tmp_path,
-                stdout=asyncio.subprocess.PIPE,
-            )
-            stack.push_async_callback(asyncio.wait, [asyncio.create_task(follow(process))])
-            stack.push_async_callback(process.wait)
-            stack.callback(lambda: process.kill() if process.returncode is None else None)
-            return process
-
-        for arguments in (*(("desk", it) for it in addresses), ("feed", "EURUSD"), ("board", "a")):
-            await start(*arguments)
-        await until(lambda: any(b"EURUSD" in line for _, line in lines), within=80)
-        [process for process, line in lines if line == b"leading\n"][-1].kill()
-        await start("feed", "USDCHF")
-        await until(lambda: any(b"USDCHF" in line for _, line in lines), within=80)

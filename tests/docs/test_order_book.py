@@ -1,0 +1,54 @@
+"""The tests of the order book example fail for each of four bugs in its machine."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import ROOT
+
+#: A line of ``book.py``, and what replaces it.
+BUGS = {
+    "restore forgets": ('self.queues = {"buy": buys, "sell": sells}', "self.reset()"),
+    "restore reverses a queue": ('{"buy": buys,', '{"buy": buys[::-1],'),
+    "snapshot reads the live state": (
+        "in [list(queue) for queue in self.queues.values()]:",
+        "in self.queues.values():",
+    ),
+    "apply iterates over a set": (
+        "return fills",
+        "return [it for maker in {it.maker for it in fills} for it in fills if it.maker == maker]",
+    ),
+}
+_CRASH_TEST = "tests/test_book.py::test_no_order_is_lost_in_crashes[sqlite]"
+_CHECK_MACHINE = "tests/test_book.py::test_generated_orders_never_cross_the_book"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "test", "report"),
+    [
+        pytest.param("restore forgets", _CRASH_TEST, "restore", id="forgets-crash"),
+        pytest.param("restore reverses a queue", _CRASH_TEST, "restore", id="reverses-crash"),
+        pytest.param("restore forgets", _CHECK_MACHINE, "restore", id="forgets-check"),
+        pytest.param("restore reverses a queue", _CHECK_MACHINE, "restore", id="reverses-check"),
+        pytest.param("snapshot reads the live state", _CHECK_MACHINE, "snapshot", id="live-check"),
+        pytest.param("apply iterates over a set", _CHECK_MACHINE, "hash seed", id="set-check"),
+    ],
+)
+def test_order_book_with_a_planted_bug_fails_its_test(
+    tmp_path: Path, bug: str, test: str, report: str
+) -> None:
+    example = shutil.copytree(ROOT / "examples" / "order-book", tmp_path / "example")
+    correct, wrong = BUGS[bug]
+    source = (example / "book.py").read_text()
+    assert source.count(correct) == 1
+    (example / "book.py").write_text(source.replace(correct, wrong))
+    command = [sys.executable, "-m", "pytest", test, f"--basetemp={tmp_path / 'run'}"]
+    run = subprocess.run(command, cwd=example, capture_output=True, text=True, timeout=300)
+    errors = [line for line in run.stdout.splitlines() if line.startswith("E ")]
+    print(run.stdout)
+    assert run.returncode == pytest.ExitCode.TESTS_FAILED
+    assert any(report in line for line in errors)
