@@ -22,8 +22,8 @@ async def test_no_order_is_lost_in_crashes(cluster: Cluster) -> None:
     async with cluster, cluster.client(timeout=60) as client:
         async with cluster.faults(count=3) as faults:
             while not faults.done:
-                side, price = random.choice(("buy", "sell")), random.randint(95, 105)
-                order = Order(uuid4(), "ann", side, price, random.randint(1, 9))
+                price, quantity = random.randint(95, 105), random.randint(1, 9)
+                order = Order(uuid4(), "ann", random.choice(("buy", "sell")), price, quantity)
                 fills = await recorder.execute(client, order)
                 open_quantity += order.quantity - 2 * sum(fill.quantity for fill in fills)
         await cluster.assert_consistent(recorder)
