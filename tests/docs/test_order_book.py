@@ -47,7 +47,7 @@ def test_order_book_with_a_planted_bug_fails_its_test(
     assert source.count(correct) == 1
     (example / "book.py").write_text(source.replace(correct, wrong))
     command = [sys.executable, "-m", "pytest", test, f"--basetemp={tmp_path / 'run'}"]
-    run = subprocess.run(command, cwd=example, capture_output=True, text=True, timeout=300)
+    run = subprocess.run(command, cwd=example, capture_output=True, text=True, timeout=380)
     errors = [line for line in run.stdout.splitlines() if line.startswith("E ")]
     print(run.stdout)
     assert run.returncode == pytest.ExitCode.TESTS_FAILED

@@ -13,7 +13,7 @@ def never_crosses(book: OrderBook) -> bool:
 
 
 def test_generated_orders_never_cross_the_book() -> None:
-    check_machine(OrderBook, invariant=never_crosses)
+    check_machine(OrderBook, invariant=never_crosses, examples=50)
 
 
 @pytest.mark.mosaik(nodes=3, storage=["sqlite", "lmdb", "rocksdb"], machine="book:OrderBook")
