@@ -35,7 +35,7 @@ _CHECK_MACHINE = "tests/test_book.py::test_generated_orders_never_cross_the_book
         pytest.param("restore forgets", _CHECK_MACHINE, "restore", id="forgets-check"),
         pytest.param("restore reverses a queue", _CHECK_MACHINE, "restore", id="reverses-check"),
         pytest.param("snapshot reads the live state", _CHECK_MACHINE, "snapshot", id="live-check"),
-        pytest.param("apply iterates over a set", _CHECK_MACHINE, "hash seed", id="set-check"),
+        pytest.param("apply iterates over a set", _CHECK_MACHINE, "HASHSEED", id="set-check"),
     ],
 )
 def test_order_book_with_a_planted_bug_fails_its_test(
