@@ -60,7 +60,12 @@ async def test_members_bond_at_the_bootstrap_addresses_if_the_announced_ones_lea
         lambda: all(each.network.discovery().bootstrap_status().is_reached for each in members)
     )
     async with asyncio.timeout(30):
-        await members.form(2)
+        first, second = await members.form(2)
+        key = GroupKey.generate()
+        producer = first.network.streams().produce(int, name="n", key=key)
+        consumer = second.network.streams().consume(int, name="n", key=key)
+        await producer.send(1)
+        assert await consumer.recv() == 1
     assert not [line for line in warnings(caplog) if private in line]
 
 
