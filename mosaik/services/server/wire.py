@@ -127,6 +127,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
         is_lost: The member reports `ClusterLost`.
         is_behind: Its state is being restored or is far behind its log. That is no ``problem``, because it
             still takes commands. mosaik 0.14 neither sends nor reads this.
+        usage_flags: Those that are set for the new defaults of fields and arguments; see
+            `mosaik.replica.apply.versions.defaults`. mosaik 0.14 neither sends nor reads this.
     """
 
     leader: PeerId | None
@@ -137,6 +139,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     cluster: _Short = b""
     is_lost: bool = False
     is_behind: bool = False
+    usage_flags: tuple[str, ...] = ()
 
 
 class Declared(msgspec.Struct, frozen=True, array_like=True):

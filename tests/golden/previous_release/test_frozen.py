@@ -19,9 +19,10 @@ from tests.golden.previous_release.releases import PREVIOUS, git, require_previo
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
     CodeFit: [", is_behind=None"],
     GroupReport: [", name=''", ", apply_lag_seconds=0.0"],
-    Replies: [", is_behind=False"],  # In its `MemberStatus`, as for `Welcome`.
+    # In its `MemberStatus`, as for `Welcome`.
+    Replies: [", usage_flags=[]", ", is_behind=False"],
     SnapshotChunk: [", sent_at=None"],
-    Welcome: [", is_behind=False"],
+    Welcome: [", usage_flags=[]", ", is_behind=False"],
 }
 #: The classes that have been renamed since. Their bytes do not contain the name.
 RENAMED = {"_Log": "LogRecord", "_State": "State", "_ConditionalState": "ConditionalState"}

@@ -17,6 +17,7 @@ from mosaik.machines.machine.checks.stored import parse
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.evaluation.pending_defaults import ARGUMENTS_FLAG, field_flag
 from mosaik.machines.machine.replication import spec_builder
+from mosaik.machines.machine.replication.unrecordable import describe_unrecordable
 from mosaik.machines.machine.returned.defaults import pending_result_defaults
 from mosaik.machines.schema.calls.reliance import Reliance, ReliedDefaults, relied_codec
 from mosaik.machines.schema.calls.retired import recorded_calls
@@ -29,6 +30,16 @@ from mosaik.state_machine.values.classes import decode_header
 from mosaik.state_machine.values.stream import unpack
 
 
+@lru_cache(maxsize=16)
+def held_commands(definition: Definition, spec: MachineSpec) -> Reliance:
+    """Return the commands that rely on defaults which cannot be recorded, whichever code gets them."""
+    if not spec.is_of_machine or spec.version > definition.version:
+        return Reliance()
+    commands = _relying_commands(definition, spec)
+    obstacle = describe_unrecordable(definition, spec) if commands else ""
+    return Reliance(commands, obstacle=obstacle) if obstacle else Reliance()
+
+
 @lru_cache(maxsize=16)  # A member asks for each batch, and a client for each connection.
 def reliance(
     definition: Definition, receiver: MachineSpec, spec: MachineSpec, flags: frozenset[str] | None
@@ -38,10 +49,13 @@ def reliance(
     ``receiver`` describes the code that gets the commands, and ``spec`` is the one in force.
     A client does not know the usage ``flags``, and so adopts every default that the spec has.
     """
+    if (held := held_commands(definition, spec)).obstacle:
+        return held
     if not spec.is_of_machine or not (commands := _relying_commands(definition, receiver)):
         return Reliance()
     if flags is None:
         flags = flags_of(contents_of(spec).defaults)
+    recorded = spec
     # Take every pending default: the new body of a command may store an argument in any new field.
     spec = spec_builder.amended(definition, spec, flags)
     contents = contents_of(spec)
@@ -57,7 +71,10 @@ def reliance(
     if not (fields or arguments):
         return Reliance()
     relied = ReliedDefaults(structure_of(spec), EncodedDefaults({}, fields, arguments))
-    return Reliance(commands, relied_codec.encode(relied), arguments)
+    needed = flags_of(relied.defaults)
+    is_in_spec = find_unrecorded(relied, recorded, needed) is False
+    encoded = relied_codec.encode(relied)
+    return Reliance(commands, encoded, arguments, needed if is_in_spec else None)
 
 
 def _fields_in_force(spec: MachineSpec, tag: str) -> set[str]:

@@ -50,7 +50,7 @@ from mosaik.primitives.machine_spec import MachineSpec, has_room
 K = TypeVar("K", str, tuple[str, str])
 
 #: The bytes that one spec adds for the defaults of attributes, and again for fields and for arguments.
-_MAX_NEW_BYTES: Final = 12 << 10
+MAX_NEW_BYTES: Final = 12 << 10
 
 
 def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
@@ -210,7 +210,7 @@ def with_fields(
 def _within_limit(values: Mapping[K, bytes], recorded: Collection[K]) -> dict[K, bytes]:
     """Return the values that are `recorded` already, and as many of the smallest others as fit."""
     chosen: dict[K, bytes] = {}
-    room = _MAX_NEW_BYTES
+    room = MAX_NEW_BYTES
     for key in sorted(values, key=lambda key: (len(values[key]), key)):
         room -= 0 if key in recorded else len(values[key])
         if key in recorded or room >= 0:

@@ -135,6 +135,9 @@ class Adapter:
         )
         editor = partial(Editor, calls.machine, calls.kind, own)
         self._strict = editor(edits)
+        unrecorded = {part for part in omit if part.slot.since == 1 and part.path not in added}
+        #: An editor that raises `Lacking` for a new part whose default the receiver has not recorded.
+        self.only_recorded: Final = editor(Edits(lacking=unrecorded)) if unrecorded else None
         self._lenient = editor(edits._replace(lacking=(), narrower={}))
         self._omitted = omit | self.implied
         self._to_earliest = editor(Edits(omit=self._omitted))

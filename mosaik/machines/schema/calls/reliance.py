@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.machines.schema.contents import EncodedDefaults
 from mosaik.primitives.call_names import name_in
-from mosaik.primitives.pack import PACK_NAME
+from mosaik.primitives.pack import PACK_PREFIX, calls_in
 
 #: The most bytes of encoded `ReliedDefaults`.
 MAX_RELIED_BYTES: Final = 256 << 10
@@ -32,12 +32,19 @@ class Reliance(NamedTuple):
         commands: The names of those whose arguments or results have a part that the receiver lacks.
         encoded: The `ReliedDefaults`.
         arguments: The defaults of arguments among them, by path. Only these values may be left out.
+        flags: The usage flags that make the defaults last, or None if the spec in force lacks a default.
+        obstacle: Why the defaults cannot be recorded, and the remedy. The commands must then be held.
     """
 
     commands: frozenset[str] = frozenset()
     encoded: bytes = b""
     arguments: Mapping[str, bytes] = {}
+    flags: frozenset[str] | None = None
+    obstacle: str = ""
 
     def concerns(self, call: bytes) -> bool:
         """Return True if an encoded command relies on the defaults."""
-        return bool(self.commands) and name_in(call) in (PACK_NAME, *self.commands)
+        if not self.commands:
+            return False
+        calls = calls_in(call) if call.startswith(PACK_PREFIX) else [call]
+        return not self.commands.isdisjoint(map(name_in, calls))
