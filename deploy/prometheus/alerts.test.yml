@@ -82,7 +82,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: mosaik, instance: a, code: not_bootstrapped, severity: warning}
             exp_annotations:
-              summary: "a is still waiting to bootstrap or join"
+              summary: "a is still waiting for the other nodes"
               description: "Start the other nodes, and check their key, settings and bootstrap addresses."
 
   - name: MosaikSplitCluster

@@ -40,12 +40,12 @@ groups:
           description: "This does not heal by itself. The node's dashboard and log have the remedy."
 
       - alert: MosaikNotBootstrapped
-        expr: mosaik_problems{code="not_bootstrapped"} > 0
+        expr: mosaik_problems{code=~"not_bootstrapped|awaiting_members"} > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is still waiting to bootstrap or join"
+          summary: "{{ $labels.instance }} is still waiting for the other nodes"
           description: "Start the other nodes, and check their key, settings and bootstrap addresses."
 
       - alert: MosaikSplitCluster

@@ -52,5 +52,6 @@ from mosaik.consensus.parameters import Parameters as Parameters
 from mosaik.consensus.state.log_summary import advance_metadata as advance_metadata
 from mosaik.consensus.state.log_summary import starts_cluster as starts_cluster
 from mosaik.consensus.state.quorum import START_OVER as START_OVER
+from mosaik.consensus.state.quorum import describe_wait as describe_wait
 from mosaik.consensus.state.quorum import last_resort as last_resort
 from mosaik.consensus.step import Consensus as Consensus

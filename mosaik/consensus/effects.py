@@ -102,6 +102,7 @@ class EventKind(StrEnum):
     SUSPECT_TAIL = "suspect tail"
     NEVER_VOTES = "never votes"
     VOLATILE_GROUP = "volatile group"
+    AWAITING_MEMBERS = "awaiting members"
     CLOCK_JUMP = "clock jump"
     BUG = "bug"
 

@@ -140,6 +140,7 @@ _LEVELS: Final = {
     EventKind.SUSPECT_TAIL: logging.WARNING,
     EventKind.NEVER_VOTES: logging.WARNING,
     EventKind.VOLATILE_GROUP: logging.WARNING,
+    EventKind.AWAITING_MEMBERS: logging.WARNING,
     EventKind.CLOCK_JUMP: logging.WARNING,
     EventKind.BUG: logging.CRITICAL,
 }

@@ -260,7 +260,8 @@ def restore(
     it will leave out, and refuses a point that the backup lacks. Revoked credentials and retired keys
     stay so.
 
-    A new cluster runs no task of a Machine until `mosaik task release`.
+    Use --new-cluster on one host only, and start the others empty. The new cluster refuses commands until it
+    has once had bootstrap_expect durable members. It runs no task of a Machine until `mosaik task release`.
     """
     point = None if until is None else parse_point(until)
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting

@@ -70,3 +70,11 @@ def is_in_memory(configuration: Configuration) -> bool:
 def last_resort(configuration: Configuration, recover: str = "see `mosaik recover`") -> str:
     """Return the remedy for a permanent loss of the quorum. It is ``recover`` if there may be a store."""
     return START_OVER if is_in_memory(configuration) else recover
+
+
+def describe_wait(configuration: Configuration) -> str:
+    """Return why a restored cluster with this configuration refuses commands, and the remedy."""
+    return (
+        f"this restored cluster refuses commands until it has {configuration.awaited_members} durable "
+        f"members, and has {configuration.durable_members}; start the others empty, or lower bootstrap_expect"
+    )

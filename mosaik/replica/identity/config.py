@@ -211,7 +211,9 @@ class ConsensusConfig:
         query_timeout: How long a strong query may take, or any query may wait. Default: 2 s.
         bootstrap_expect: The number of nodes that must meet before the group bootstraps. Nodes
             without a log use the largest value among them. The default, None, means 1, except that
-            a node which has reached none of its bootstrap addresses does not bootstrap alone.
+            a node which has reached none of its bootstrap addresses does not bootstrap alone. A
+            cluster that a restore has created refuses commands until it has once had this many
+            durable members.
         max_voters: The largest number of voters. Further members are learners. Default: 5.
         max_idempotency_keys: How many idempotency keys the group can remember. A credential can hold
             two thirds of them. A scope can hold 30%, and so can the keys without one. Default: 40,000,000.
@@ -418,6 +420,7 @@ class ConsensusConfig:
             election_timeout_jitter=self.election_timeout_jitter,
             bootstrap_delay=self.bootstrap_delay,
             bootstrap_expect=self.bootstrap_expect or 1,
+            has_bootstrap_expect=self.bootstrap_expect is not None,
             max_voters=self.max_voters,
             key_limits=self._key_limits(),
             read_lease=self.read_lease,

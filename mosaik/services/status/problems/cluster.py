@@ -24,6 +24,14 @@ TEXTS: Final = {
         "Start the other nodes. Check that they have the same key, state machine and settings, and "
         "that the bootstrap addresses are reachable.",
     ),
+    "awaiting_members": (
+        "critical",
+        "This cluster was restored, and refuses commands until it has {awaited} durable members. It has "
+        "{found}.",
+        "Start the other nodes with empty stores. If the backup was restored on them too, stop all but one, "
+        "run `mosaik log reset` on those, and start them again. To go on with fewer hosts, set "
+        "bootstrap_expect to their number on every member, and restart them.",
+    ),
     "incompatible_release": (
         "critical",
         "This node has turned away {peers}, whose release of mosaik does not run beside its own.",
@@ -136,6 +144,13 @@ def _fenced(index: int) -> Problem:
         message=f"{found.message} This node is fenced: it votes, but serves nothing.",
         remedy=f'Find the cause; see "A member has diverged" in the runbook. {_RESET}',
     )
+
+
+def restore_problems(view: View) -> Iterator[Problem]:
+    """Yield a problem while a restored cluster has too few members to accept commands."""
+    awaited, found = view.configuration.awaited_members, view.configuration.durable_members
+    if found < awaited:
+        yield describe(TEXTS, "awaiting_members", awaited=awaited, found=found)
 
 
 def zone_problems(report: GroupReport) -> Iterator[Problem]:

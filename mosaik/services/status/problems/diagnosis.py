@@ -109,6 +109,8 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
     else:
         if not (report.online or is_disabled(running, view, running.node.peer)):
             yield problem("catching_up", progress=cluster.catch_up_progress(report))
+        if report.online:  # A member that is catching up may have an old configuration.
+            yield from cluster.restore_problems(view)
         if len(available) == needed < len(voters):
             yield problem("quorum_at_risk", None, **counts)
         yield from cluster.zone_problems(report)
