@@ -11,6 +11,8 @@ from mosaik.cli import main
 from mosaik.errors import Offline
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Grant
+from mosaik.primitives.membership import Configuration, Replica, Role
+from mosaik.primitives.membership import Member as Voter
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
 from tests.replica.snapshots.sole_voter import force_new_cluster
 from tests.support.members import AnyGroup, Member, Members
@@ -40,12 +42,20 @@ class Tally(Machine, name="tally"):
 
 @pytest.fixture(autouse=True)
 def use_real_networks(members: Members) -> None:
-    members.defaults.update(network={}, memory_links=True)
+    members.defaults.update(network={}, memory_links=True, consensus=expecting(3))
     members.voters = 3
 
 
 def expecting(count: int | None) -> dict[str, Any]:
-    return {"bootstrap_expect": count}
+    return {"bootstrap_expect": count, "forward_timeout": 2}
+
+
+def test_member_that_the_previous_release_adds_ends_the_wait() -> None:
+    first, second = (Voter(Replica(bytes([n]) * 32, bytes(16), 0), Role.VOTER) for n in (1, 2))
+    waiting = Configuration((first,)).with_awaited_members(3)
+    assert waiting.awaited_members == 3
+    assert waiting.with_member(second).awaited_members == 0
+    assert waiting.with_awaited_members(0) == Configuration((first,))
 
 
 async def restore(members: Members, root: Path, first: Any = ONE, hosts: int = 1) -> list[Member]:
@@ -69,10 +79,11 @@ async def codes(group: AnyGroup) -> list[str]:
 
 async def assert_waits(group: AnyGroup, command: Any = ONE) -> None:
     with pytest.raises(Offline, match=REFUSED):
-        await group.execute(command, timeout=1)
+        await group.execute(command, timeout=0.3)
     assert "awaiting_members" in await codes(group)
 
 
+@pytest.mark.slow
 async def test_restored_cluster_refuses_commands_until_it_has_had_its_members(
     members: Members, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -85,6 +96,9 @@ async def test_restored_cluster_refuses_commands_until_it_has_had_its_members(
     await assert_waits(await first.restart())
     second = await members.start()
     await assert_waits(second.group)
+    for member in (first, second):
+        with pytest.raises(Offline, match=REFUSED):
+            await member.group.feed(ONE)
 
     third = await members.start()
     assert (await third.group.execute(ONE)).result == 2
@@ -136,7 +150,6 @@ async def test_members_in_memory_do_not_end_the_wait(members: Members, tmp_path:
     await assert_waits(first.group)
 
 
-@pytest.mark.slow
 async def test_lower_bootstrap_expect_ends_the_wait_for_good(
     members: Members, tmp_path: Path
 ) -> None:
@@ -179,7 +192,7 @@ async def test_waiting_machine_refuses_a_client_and_fires_its_timer_afterwards(
     async with first.client(Tally()) as client:
         assert await client.query(Tally.read()) == 0
         with pytest.raises(Offline, match=REFUSED):
-            await client.execute(Tally.add(), timeout=50)
+            await client.execute(Tally.add(), timeout=1)
     for _ in range(2):
         await members.start()
     await until(lambda: first.machine.count == 1)

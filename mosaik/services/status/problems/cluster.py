@@ -148,8 +148,8 @@ def _fenced(index: int) -> Problem:
 
 def restore_problems(view: View) -> Iterator[Problem]:
     """Yield a problem while a restored cluster has too few members to accept commands."""
-    awaited, found = view.configuration.awaited_members, view.configuration.durable_members
-    if found < awaited:
+    if view.configuration.lacks_members:
+        awaited, found = view.configuration.awaited_members, view.configuration.durable_members
         yield describe(TEXTS, "awaiting_members", awaited=awaited, found=found)
 
 
