@@ -65,7 +65,7 @@ async def start_copy(members: Members, *peers: Member) -> Member:
     """Restore the backup as a new cluster, which bonds with the given members."""
     root = members[0].directory.parent
     await Operator.restore(root / "backup", "sqlite", data_dir=root / "copy", new_cluster=True)
-    copy = await members.start(dialling(*peers), directory=root / "copy")
+    copy = await members.start(dialling(*peers, expect=1), directory=root / "copy")
     await until(lambda: len(copy.group.bonds()) >= len(peers))
     return copy
 
