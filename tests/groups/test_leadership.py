@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from mosaik.consensus.membership import bootstrap, reconfigure
 from mosaik.errors import ConfigError, GroupTerminated
 from mosaik.groups import Group, leadership
 from mosaik.replica.state import GroupState, StatePublisher
-from tests.planting import Change, edits
+from tests.planting import Change, edits, returns
 from tests.support.members import Members
 from tests.support.probes import port_of, replica_of
 from tests.waiting import turns, until
@@ -66,8 +67,39 @@ async def test_work_ends_in_a_partition_and_resumes_with_a_higher_token(members:
         await groups[await groups[first].when().leader_elected()].transfer_leadership(first)
         await until(lambda: len(job.events) == 5)
         one, two, three = (each for each in job.events if each > 0)
-        assert one < two < three == groups[first].term
+        assert one < two < three
     assert sum(job.events) == 0
+
+
+async def token_of(group: Group[Any, Any, Any]) -> int:
+    tokens = asyncio.Queue[int]()
+    async with running(group.while_leader(tokens.put)):
+        return await tokens.get()
+
+
+async def test_tokens_rise_when_a_group_in_memory_starts_over(members: Members) -> None:
+    tokens: list[int] = []
+    for _ in range(2):
+        leader, successor, _ = await members.form(3, storage="memory")
+        tokens.append(await token_of(leader.group))
+        await leader.group.reconfigure(read_lease=0.1)
+        await leader.group.transfer_leadership(successor.peer)
+        tokens.append(await token_of(successor.group))
+        await members.stop()
+    assert tokens == sorted({*tokens})
+    assert tokens[-1] < 2**53
+
+
+async def test_token_of_a_durable_group_is_the_term(members: Members) -> None:
+    group = (await members.start()).group
+    assert await token_of(group) == group.term
+
+
+async def test_token_stays_below_the_limit_with_a_clock_far_ahead(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edits(bootstrap._token_origin, "core.wall_ms", "10**15").plant(monkeypatch)
+    assert 2**52 < await token_of((await members.start(storage="memory")).group) < 2**53
 
 
 async def test_work_starts_online_and_its_error_is_raised(members: Members) -> None:
@@ -136,6 +168,14 @@ BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
     "starts before it has caught up": (
         edits(StatePublisher._update_online, " if online.value else 0", ""),
         test_work_starts_online_and_its_error_is_raised,
+    ),
+    "has no origin": (
+        returns(bootstrap._token_origin, 0),
+        test_tokens_rise_when_a_group_in_memory_starts_over,
+    ),
+    "loses the origin with new settings": (
+        edits(reconfigure.propose, "core.configuration.token_origin", "0"),
+        test_tokens_rise_when_a_group_in_memory_starts_over,
     ),
     "leads without a store": (
         edits(StatePublisher.on_detached, "self._elected_term = 0", "pass"),

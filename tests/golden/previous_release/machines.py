@@ -1,6 +1,8 @@
 """The application that both releases run."""
 
+import asyncio
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -13,11 +15,25 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import mosaik
-from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, command, query, task
+from mosaik import (
+    Group,
+    GroupTerminated,
+    IndexOf,
+    Machine,
+    Rejected,
+    Table,
+    TaskRun,
+    command,
+    query,
+    task,
+)
 
 #: The directory from which this process has imported mosaik. The versions of two releases may be equal.
 SOURCE = str(Path(mosaik.__file__).parents[1])
 _BACKENDS = entry_points(group="mosaik.storage")
+#: The file, beside the members' configuration, to which each leader appends its fencing token.
+TOKENS = "tokens"
+_leading: dict[object, asyncio.Task[None]] = {}
 
 
 def start_tracing() -> None:
@@ -26,7 +42,39 @@ def start_tracing() -> None:
 
 def traced_ledger() -> "Ledger":
     start_tracing()
+    if sys.argv[1:2] == ["node"]:
+        _record_tokens(Path(sys.argv[sys.argv.index("--config") + 1]).with_name(TOKENS))
     return Ledger()
+
+
+def _record_tokens(path: Path) -> None:
+    """Run work under `while_leader` in each group. `mosaik node` gives its handles to no other code."""
+    initialize = vars(Group)["__init__"]
+
+    async def lead(group: Group[Any, Any, Any]) -> None:
+        async def work(token: int) -> None:
+            with path.open("a") as file:
+                print(group.id, token, SOURCE, file=file)
+
+        with suppress(GroupTerminated):
+            await group.while_leader(work)
+
+    def initialize_and_lead(group: Group[Any, Any, Any], running: Any) -> None:
+        initialize(group, running)
+        if group.id not in _leading:
+            _leading[group.id] = asyncio.create_task(lead(group))
+
+    setattr(Group, "__init__", initialize_and_lead)  # noqa: B010 - the type checkers refuse an assignment
+
+
+def read_tokens(directory: Path) -> dict[str, list[tuple[int, str]]]:
+    """Return each group's tokens in the order of their use, each with the `SOURCE` of its leader."""
+    tokens: dict[str, list[tuple[int, str]]] = {}
+    with suppress(FileNotFoundError):
+        for line in (directory / TOKENS).read_text().splitlines():
+            group, token, source = line.split(" ", 2)
+            tokens.setdefault(group, []).append((int(token), source))
+    return tokens
 
 
 def _trace_id() -> int:

@@ -15,7 +15,7 @@ from mosaik.testing import assert_replicas_agree, read_log
 from tests.campaigns.command_line import print_counts, storage_of
 from tests.golden.previous_release.client import TIMEOUT, trace_id_of
 from tests.golden.previous_release.deployment import Deployment
-from tests.golden.previous_release.machines import Ledger
+from tests.golden.previous_release.machines import Ledger, read_tokens
 from tests.golden.previous_release.releases import Releases, prepare_releases
 from tests.storage.stores import encrypted_stores
 
@@ -95,6 +95,11 @@ async def upgrade(
             await node.wait_online(timeout=TIMEOUT)
             kept, _ = await node.query(Ledger.contents(), timeout=TIMEOUT)
             assert kept == receipts
+    first_group, second_group = read_tokens(deployment.cluster.directory).values()
+    for used in first_group, second_group:
+        tokens = [token for token, _ in used]
+        assert tokens == sorted({*tokens}), f"a token of while_leader did not rise: {used}"
+        assert {Path(source) for _, source in used} >= {old.source, new.source}
     assert {Path(source) for _, source in notified} >= {old.source, new.source}
     pairs = {(each.payment.payer, Path(each.leader)) for each in receipts}
     assert pairs >= {(client, leader.source) for client in clients for leader in (old, new)}
