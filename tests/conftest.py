@@ -59,6 +59,8 @@ SLOW_RULES: Final = frozenset(
 
 # A loaded machine must not make one test change the interpreter for the next, or log about it.
 os.environ["MOSAIK_KEEP_SWITCH_INTERVAL"] = "1"
+# The temporary directory may be on tmpfs, or in a container.
+os.environ["MOSAIK_ASSUME_DISK"] = "1"
 
 
 @pytest.hookimpl(tryfirst=True)  # before pytest applies -m

@@ -128,7 +128,7 @@ groups:
           description: "Its status shows the progress. Check its link and its disk, and the leader's snapshot rate."
 
       - alert: MosaikNodeDegraded
-        expr: mosaik_problems{code=~"suspect_tail|untrusted_store|store_outdated|store_slow|pages_not_written|unserved_logs|loop_delayed|threads_delayed|node_closed"} > 0
+        expr: mosaik_problems{code=~"suspect_tail|untrusted_store|ephemeral_store|store_outdated|store_slow|pages_not_written|unserved_logs|loop_delayed|threads_delayed|node_closed"} > 0
         for: 15m
         labels:
           severity: warning

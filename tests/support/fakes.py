@@ -102,6 +102,7 @@ class FakeNode:
         self.crashed = False
         self.data_dir: Path | None = None
         self.storage_url: str | None = None
+        self.postponed_move: None = None
         self.encryption_keys: Keys = ()
         self.predecessor = PredecessorWait()
         self.zone = ""

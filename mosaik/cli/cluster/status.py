@@ -59,8 +59,8 @@ async def status(
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
-    and every member has caught up. Problems of calls, timers, tasks, zones, the backup and coming expiries
-    are shown, but do not count.
+    and every member has caught up. Problems of calls, timers, tasks, zones, the backup, coming expiries
+    and stores that do not last are shown, but do not count.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")

@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from mosaik._system.console import export_command, printenv_command
+from mosaik._system.mounts import ASSUME_DISK_VARIABLE
 from mosaik._system.ports import free_ports
 from mosaik._system.processes import start_process
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
@@ -108,6 +109,7 @@ class _Node:
         # The user's settings are meant for another cluster.
         environment = {k: v for k, v in os.environ.items() if not k.startswith("MOSAIK_")}
         environment["MOSAIK_NETWORK__NODE_NAME"] = self.name
+        environment[ASSUME_DISK_VARIABLE] = "1"  # A cluster for development needs no volume.
         with self.log.open("ab") as log:
             self.process = await start_process(
                 [sys.executable, "-m", "mosaik", "node", *self._arguments],

@@ -9,6 +9,9 @@ of a log that was copied, which is an empty file beside its entry, and the recor
 
 The name of a collection is also an empty file beside the entry, with the name in hex in its file name. A
 purge under 0.14 reports every unknown file that is not empty. Only `mosaik log inspect` reads these names.
+
+A third empty file says that the configuration chose the log's store when the log was last opened, and no
+call of ``with_log_storage``; see `mosaik.admin.postponed_move`.
 """
 
 import errno
@@ -193,6 +196,24 @@ class Manifest:
         """Remove the mark once the entry is ahead of every copy. A mark that stays does no harm."""
         with suppress(OSError):
             self._mark(identity).unlink()
+
+    def set_configured(self, entry: ManifestEntry, *, is_configured: bool) -> None:
+        """Record whether the configuration chose a log's store. It is not synced; each join repeats it."""
+        path = self._configured_mark(entry)
+        with suppress(OSError):  # Without the mark, a move only waits for a join.
+            if not is_configured:
+                path.unlink()
+            else:
+                with self._adding(path.name), suppress(FileExistsError):
+                    path.touch(0o600, exist_ok=False)
+
+    def is_configured(self, entry: ManifestEntry) -> bool:
+        """Return what `set_configured` has recorded, or False."""
+        with _translate_errors(self._directory, "read"):
+            return exists(self._configured_mark(entry))
+
+    def _configured_mark(self, entry: ManifestEntry) -> Path:
+        return self._path(entry.key, entry.machine).with_suffix(".configured")
 
     def put_name(self, identity: LogIdentity, name: str) -> None:
         """Record the name of a log's group, of at most 64 bytes. It is not synced; each join repeats it."""

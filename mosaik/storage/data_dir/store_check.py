@@ -215,6 +215,11 @@ class StoreCheck:
         except StorageError as error:
             _logger.warning("group %s: %s", short(self._identity.group), error)
 
+    def record_choice(self, *, is_configured: bool) -> None:
+        """Record whether the configuration chose the store of an accepted log."""
+        if self._recorded is not None:
+            self._manifest.set_configured(self._recorded, is_configured=is_configured)
+
     def record(self, log: GroupLog[Any]) -> None:
         """Record an expected log's location and progress durably, or raise."""
         entry = self._entry_for(log)
@@ -268,6 +273,7 @@ class StoreCheck:
         if self._recorded is not None:
             self._manifest.mark_reset(self._recorded)
             self._manifest.remove_name(self._identity)
+            self.record_choice(is_configured=False)
             self._recorded = None
 
     def _entry(self) -> ManifestEntry | None:

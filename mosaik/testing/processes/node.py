@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from mosaik._system.mounts import ASSUME_DISK_VARIABLE
 from mosaik._system.processes import Signals
 from mosaik.config import Config
 from mosaik.encoding.codec import to_json
@@ -63,6 +64,8 @@ class _NodeProcess(Process):
         lane: Lane,
         record_role: Callable[[ProcessEvent], None],
     ) -> None:
+        # A test's directory need not last, so the test must go the same way on tmpfs as on a disk.
+        environ = {ASSUME_DISK_VARIABLE: "1", **(environ or {})}
         super().__init__(command, log=lane.log, environ=environ, inherit_settings=False)
         self._lane: Final = lane
         self._record_role: Final = record_role

@@ -25,14 +25,23 @@ def network_of(node: Path, url: str | None, move_from: str | None, **storage: An
 
 
 def start(
-    node: Path, url: str | None, move_from: str | None = None, *, groups: int = 2, **storage: Any
+    node: Path,
+    url: str | None,
+    move_from: str | None = None,
+    *,
+    groups: int = 2,
+    override: Any = None,
+    **storage: Any,
 ) -> list[int]:
-    """Run the node, increment the counters of its first ``groups`` groups, and return the counts."""
+    """Run the node, increment the counters of its first ``groups`` groups, and return the counts.
+
+    The program passes ``override`` to ``with_log_storage``.
+    """
 
     async def run() -> list[int]:
         counts: list[int] = []
         async with asyncio.timeout(120), network_of(node, url, move_from, **storage) as network:
-            member = await Members(node).add(host=network, storage=None)
+            member = await Members(node).add(host=network, storage=override)
             for key in (KEY, OTHER_KEY)[:groups]:
                 async with member.join(key=key, consensus=quick(allow_unserved_logs=True)) as group:
                     await group.when().online()

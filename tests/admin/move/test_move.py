@@ -1,8 +1,12 @@
 """What ``move_from`` moves, and what it never overwrites or deletes."""
 
 import asyncio
+import re
+import shlex
 import shutil
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -15,9 +19,10 @@ import pytest
 from msgspec.structs import replace
 
 from examples.journal import Journal
-from mosaik import EncryptionKey, GroupTerminated, Network
+from mosaik import EncryptionKey, GroupKey, GroupTerminated, Network
 from mosaik.admin.copy import copy_logs, copy_store, require_equal
 from mosaik.admin.move import StoreMove, _is_synced
+from mosaik.admin.postponed_move import PostponedMove
 from mosaik.config import Config, StorageSection
 from mosaik.errors import (
     ConfigError,
@@ -27,17 +32,19 @@ from mosaik.errors import (
     StorageUnavailable,
     UnexpectedStore,
 )
-from mosaik.storage import Batch
+from mosaik.storage import Batch, SqliteLogStore
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.guarantees import WITH_PLAIN_SYNC, WITHOUT_SYNC
+from mosaik.storage.lasting import doubt_about_place, ephemeral_place
 from mosaik.storage.registry import load_plugin
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.admin.move.nodes import JOURNAL, interrupt, network_of, printed_source, start
 from tests.planting import Change, edits, returns, skips
 from tests.platforms import needs_posix
-from tests.storage.durability.restarts import refusal
+from tests.storage.durability.restarts import KEY, OTHER_KEY, quick, refusal
 from tests.storage.stores import require, url_of
+from tests.support.members import Members
 
 
 class Remote:
@@ -92,6 +99,35 @@ def test_printed_line_moves_all_groups_there_and_back(node: Path) -> None:
     assert "with_log_storage" in str(refusal(node, "lmdb"))
     assert start(node, "lmdb", printed_source(node, "lmdb", "lmdb")) == [4, 2]
     assert not [*node.glob("sqlite*")]
+
+
+@pytest.mark.slow
+def test_printed_command_deletes_source_that_was_kept(
+    node: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    target = url_of("sqlite", node.parent)
+    assert start(node, target, "lmdb") == [2, 2]
+    [command] = re.findall(r"outside the data directory.*`(.*)`", caplog.text)
+    subprocess.run([sys.executable, "-m", *shlex.split(command), "--yes"], check=True, timeout=120)
+    assert not (node / "lmdb").exists()
+    assert start(node, target, "lmdb") == [3, 3]
+
+
+@pytest.mark.slow
+def test_postponed_move_ignores_unrelated_group_and_accepts_override_with_target(
+    node: Path,
+) -> None:
+    async def join_in_memory() -> None:
+        async with network_of(node, "sqlite", "lmdb") as network:
+            await Members(node).start(host=network, key=GroupKey.generate(), storage="memory")
+
+    start(node, None, override="lmdb")
+    asyncio.run(join_in_memory())
+    assert not (node / "sqlite.db").exists()
+    assert start(node, "sqlite", "lmdb", override=SqliteLogStore(node / "sqlite.db"), groups=1) == [
+        3
+    ]
+    assert not (node / "lmdb").exists()
 
 
 def test_invalid_source_is_refused_with_the_name_of_the_setting(node: Path) -> None:
@@ -313,6 +349,45 @@ def source_stays_if_target_does_not_sync(node: Path) -> None:
     assert (node / "lmdb").exists()
 
 
+def source_stays_if_target_is_outside_data_directory(node: Path) -> None:
+    (outside := node.with_name("unmounted")).mkdir()
+    (node / "link").symlink_to(outside)
+    start(node, url_of("sqlite", node / "link"), "lmdb", groups=0)
+    assert (node / "lmdb").exists()
+    shutil.rmtree(outside)
+    assert start(node, "lmdb") == [2, 2]
+
+
+def source_stays_if_target_is_on_tmpfs(node: Path) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("mosaik.storage.lasting.ephemeral_file_system", Mock(return_value="tmpfs"))
+        assert start(node, "sqlite", "lmdb") == [2, 2]
+    assert (node / "lmdb").exists()
+
+
+def move_that_the_program_overrides_is_refused(node: Path) -> None:
+    assert start(node, None, override="lmdb") == [2, 2]
+    with pytest.raises(GroupTerminated, match=r"not moved.*with_log_storage.*remove that call"):
+        start(node, "sqlite", "lmdb", override="lmdb")
+    assert not (node / "sqlite.db").exists()
+    assert start(node, "sqlite", "lmdb") == [3, 3]
+    assert not (node / "lmdb").exists()
+
+
+def override_of_one_group_refuses_the_move_for_all(node: Path) -> None:
+    async def run() -> None:
+        async with network_of(node, "sqlite", "lmdb") as network:
+            member = await Members(node).add(host=network, consensus=quick())
+            groups = member.join(key=KEY, storage=None), member.join(key=OTHER_KEY, storage="lmdb")
+            for group in groups:
+                with pytest.raises(GroupTerminated, match="not moved"):
+                    await group.when().online()
+
+    start(node, None, override="lmdb")
+    asyncio.run(run())
+    assert not (node / "sqlite.db").exists()
+
+
 def target_is_not_overwritten_from_restored_directory(node: Path) -> None:
     target = url_of("sqlite", node.parent)
     interrupt("verify_and_activate", node, target, "lmdb")
@@ -366,6 +441,14 @@ RULES: dict[Callable[[Path], None], Change] = {
     ),
     source_stays_while_target_is_missing: returns(StoreMove._doubt_about_target, ""),
     source_stays_if_target_does_not_sync: returns(_is_synced, True),
+    source_stays_if_target_is_outside_data_directory: edits(
+        doubt_about_place, "path.is_relative_to(data_dir.resolve())", "True"
+    ),
+    source_stays_if_target_is_on_tmpfs: returns(ephemeral_place, ""),
+    move_that_the_program_overrides_is_refused: returns(Manifest.is_configured, True),
+    override_of_one_group_refuses_the_move_for_all: edits(
+        PostponedMove.__call__, "its_override is not None", "False"
+    ),
     target_is_not_overwritten_from_restored_directory: skips(StoreMove._require_not_ahead),
     snapshots_in_directory_of_source_stay: returns(StoreMove._is_needed, False),
     source_stays_if_copy_differs: skips(require_equal),

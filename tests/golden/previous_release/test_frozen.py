@@ -7,10 +7,16 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
+from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
-from mosaik.replica.bonds.wire import CodeFit, SnapshotChunk
+from mosaik.primitives.membership import Configuration
+from mosaik.replica.bonds.wire import CodeFit, Raft, SnapshotAvailable, SnapshotChunk, StatusReply
+from mosaik.services.server.operator_protocol import OperatorRequest
 from mosaik.services.server.wire import Replies, Welcome
 from mosaik.services.status import GroupReport
+from mosaik.storage.backup.format import LogHeader
+from mosaik.storage.framework.format.metadata import LogMetadata
+from mosaik.storage.snapshots.format import Header
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
@@ -21,7 +27,22 @@ APPENDED: dict[type[msgspec.Struct], list[str]] = {
     GroupReport: [", name=''", ", apply_lag_seconds=0.0"],
     Replies: [", is_behind=False"],  # In its `MemberStatus`, as for `Welcome`.
     SnapshotChunk: [", sent_at=None"],
+    StatusReply: [", ephemeral_place=''"],
     Welcome: [", is_behind=False"],
+    OperatorRequest: [", knows_ephemeral_store=False"],
+    # In the `GroupSettings` and the `Status` that these contain.
+    **{
+        cls: [", token_origin=0", ", knows_token_origin=False"]
+        for cls in (
+            Configuration,
+            Envelope,
+            Header,
+            LogHeader,
+            LogMetadata,
+            Raft,
+            SnapshotAvailable,
+        )
+    },
 }
 #: The classes that have been renamed since. Their bytes do not contain the name.
 RENAMED = {"_Log": "LogRecord", "_State": "State", "_ConditionalState": "ConditionalState"}

@@ -105,6 +105,7 @@ class _SimHost:
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None
+        self.postponed_move: Final = None
         self.encryption_keys: Final[Keys] = ()
         self.predecessor: Final = PredecessorWait()
         self.consensus: Final[dict[str, Any]] = {}

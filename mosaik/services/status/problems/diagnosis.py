@@ -44,6 +44,8 @@ def find_problems(
     if not report.ended:
         found = access.with_tickets(found, report)
         found += access.local_problems(running)
+        # It is not among `own_problems`, because a member of 0.14 takes an unknown code for ill health.
+        found += store.place_problems(running)
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
 
 

@@ -1,0 +1,36 @@
+"""Whether a file system keeps its files through a reboot, and when a container is replaced.
+
+Only Linux tells. Every file system of another system counts as a disk, and so does one of an unknown type.
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+#: With the value 1, every file system counts as a disk. It is for tests, whose data need not last.
+ASSUME_DISK_VARIABLE: Final = "MOSAIK_ASSUME_DISK"
+
+_MOUNTS: Final = Path("/proc/self/mountinfo")
+_EPHEMERAL: Final = {
+    **dict.fromkeys((b"tmpfs", b"devtmpfs", b"rootfs"), "tmpfs"),
+    b"ramfs": "ramfs",
+    **dict.fromkeys((b"overlay", b"fuse.fuse-overlayfs", b"aufs"), "a container's own layer"),
+}
+
+
+def ephemeral_file_system(directory: Path) -> str:
+    """Name the file system of a directory if it does not last, such as "tmpfs". Otherwise return ""."""
+    if os.environ.get(ASSUME_DISK_VARIABLE) == "1":
+        return ""
+    with suppress(OSError):
+        mounts = _MOUNTS.read_bytes().splitlines()
+        # The device identifies the mount despite links and mounts that hide each other. It must be that of
+        # a directory, because a file of an overlay may report the device of the disk below it.
+        device = directory.stat().st_dev
+        number = b"%d:%d" % (os.major(device), os.minor(device))
+        for line in mounts:
+            mount, _, file_system = line.partition(b" - ")
+            if mount.split(b" ")[2:3] == [number]:
+                return _EPHEMERAL.get(file_system.partition(b" ")[0], "")
+    return ""

@@ -1,0 +1,41 @@
+"""A move that waits for a join, because the program may override ``[storage] url``.
+
+A node starts before its program calls ``with_log_storage``. If that call still names the old store, a move
+at the start would delete the store that the program is about to open. So a move begins at the start only if
+the configuration chose the store of each log when that log was last opened. Otherwise the move waits until
+a group needs the new store, and is refused if a join overrides it.
+"""
+
+import asyncio
+from typing import Final
+
+from mosaik._util.loops import run_in_thread
+from mosaik.admin.move import StoreMove
+from mosaik.storage.contract import LogIdentity
+
+
+class PostponedMove:
+    """The gate that each group passes before it opens its log."""
+
+    def __init__(self, move: StoreMove) -> None:
+        self._move: Final = move
+        self._lock: Final = asyncio.Lock()
+        self._is_done = False
+        #: The log and the override of each group's latest join.
+        self._joins: Final[dict[bytes, tuple[LogIdentity, str | None]]] = {}
+
+    async def __call__(self, identity: LogIdentity, override: str | None) -> None:
+        """Move the logs if this group needs the new store. See `StoreMove.needs_target`."""
+        if self._is_done:
+            return
+        self._joins[identity.group] = identity, override
+        if not await run_in_thread(self._move.needs_target, identity, override):
+            return
+        async with self._lock:
+            if self._is_done:
+                return
+            for other, its_override in [*self._joins.values()]:
+                if its_override is not None:  # One group's refusal holds for all.
+                    await run_in_thread(self._move.needs_target, other, its_override)
+            await self._move.run_in_thread()
+            self._is_done = True

@@ -1,0 +1,59 @@
+"""Whether the place of a store lasts through a reboot, and when its container is replaced.
+
+A store that syncs every write still loses its logs with the file system that holds them. The status reports
+a place that is known not to last. A move asks for more, because it deletes the other copy: the place must be
+known to last. A path outside the data directory is neither. It may be on a volume, or below a mount point
+whose volume was forgotten. The functions block.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from mosaik._system.fs import is_dir
+from mosaik._system.mounts import ephemeral_file_system
+from mosaik.errors import ConfigError
+from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.server_url import SERVERS
+from mosaik.storage.url import StorageURL
+
+
+def ephemeral_place(store: EngineStore) -> str:
+    """Name the file system of a store's files if it is known not to last. Otherwise return ""."""
+    with suppress(OSError):
+        if (path := _local_path(store)) is not None:
+            return ephemeral_file_system(path if is_dir(path) else path.parent)
+    return ""
+
+
+def doubt_about_place(store: EngineStore, data_dir: Path) -> str:
+    """Say why a store's place may not last. Return "" on a server, or in ``data_dir`` on a disk."""
+    if _is_on_server(store):
+        return ""
+    if place := ephemeral_place(store):
+        return f"is on {place}"
+    path = _local_path(store)
+    if path is None or not path.is_relative_to(data_dir.resolve()):
+        return "is outside the data directory, where it may not be on a volume"
+    return ""
+
+
+def _is_on_server(store: EngineStore) -> bool:
+    if (url := _url_of(store)) is None:
+        return store.remote is not None
+    if url.host or url.scheme.rpartition("+")[2] in SERVERS.values():
+        return True
+    # A conditional store may have its server in an option. If it has a path, that may be a local file.
+    return store.remote is not None and not url.path
+
+
+def _local_path(store: EngineStore) -> Path | None:
+    url = None if _is_on_server(store) else _url_of(store)
+    path = url.file_path() if url is not None else None
+    return path and path.resolve()
+
+
+def _url_of(store: EngineStore) -> StorageURL | None:
+    try:
+        return StorageURL.parse(store.location)
+    except ConfigError:  # An application's engine may describe itself in any way.
+        return None
