@@ -174,7 +174,7 @@ BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
         test_tokens_rise_when_a_group_in_memory_starts_over,
     ),
     "loses the origin with new settings": (
-        edits(reconfigure.propose, "core.configuration.token_origin", "0"),
+        edits(reconfigure.on_settings_request, "core.configuration.token_origin", "0"),
         test_tokens_rise_when_a_group_in_memory_starts_over,
     ),
     "leads without a store": (
