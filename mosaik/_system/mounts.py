@@ -4,6 +4,7 @@ Only Linux tells. Every file system of another system counts as a disk, and so d
 """
 
 import os
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -23,7 +24,15 @@ def ephemeral_file_system(directory: Path) -> str:
     """Name the file system of a directory if it does not last, such as "tmpfs". Otherwise return ""."""
     if os.environ.get(ASSUME_DISK_VARIABLE) == "1":
         return ""
-    with suppress(OSError):
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return _EPHEMERAL.get(_type_of(directory), "")
+    return ""
+
+
+if sys.platform == "linux":
+
+    def _type_of(directory: Path) -> bytes:
         mounts = _MOUNTS.read_bytes().splitlines()
         # The device identifies the mount despite links and mounts that hide each other. It must be that of
         # a directory, because a file of an overlay may report the device of the disk below it.
@@ -32,5 +41,5 @@ def ephemeral_file_system(directory: Path) -> str:
         for line in mounts:
             mount, _, file_system = line.partition(b" - ")
             if mount.split(b" ")[2:3] == [number]:
-                return _EPHEMERAL.get(file_system.partition(b" ")[0], "")
-    return ""
+                return file_system.partition(b" ")[0]
+        return b""

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from mosaik._system import mounts
-from tests.platforms import needs_posix
+from tests.platforms import needs_linux
 
-pytestmark = needs_posix("device numbers")
+pytestmark = needs_linux("the table of mounts")
 
 
 @pytest.mark.parametrize(

@@ -113,7 +113,7 @@ async def test_group_in_memory_has_an_origin_only_if_no_founder_is_old(
 
 
 async def test_stores_on_tmpfs_are_logged_once_and_hold_up_neither_release(old: Path) -> None:
-    if not os.access("/dev/shm", os.W_OK):
+    if sys.platform != "linux" or not os.access("/dev/shm", os.W_OK):
         pytest.skip("this system has no /dev/shm")
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(dir="/dev/shm")))
