@@ -5,7 +5,7 @@ import os
 from base64 import b64encode, urlsafe_b64encode
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Unpack
 
 import pytest
 
@@ -65,9 +65,9 @@ async def test_no_public_output_has_a_value_from_which_a_right_follows(
     seeds = [os.urandom(32) for _ in range(4)]
     identities = [SecretKey.from_bytes(each) for each in seeds]
 
-    async def add(identity: SecretKey, **settings: Any) -> Member:
+    async def add(identity: SecretKey, **settings: Unpack[Settings]) -> Member:
         network = {"monitoring": "127.0.0.1:0", "identity": identity}
-        member = await members.add(network=network, **settings)
+        member = await members.add(Settings(network=network), **settings)
         member.network.discovery().add_ticket(TICKETS.build(member.peer))
         return member
 

@@ -15,7 +15,7 @@ from mosaik.primitives.membership import Configuration, Replica, Role
 from mosaik.primitives.membership import Member as Voter
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
 from tests.replica.snapshots.sole_voter import force_new_cluster
-from tests.support.members import AnyGroup, Member, Members
+from tests.support.members import AnyGroup, Member, Members, Settings
 from tests.support.probes import replica_of
 from tests.waiting import until
 
@@ -42,7 +42,7 @@ class Tally(Machine, name="tally"):
 
 @pytest.fixture(autouse=True)
 def use_real_networks(members: Members) -> None:
-    members.defaults.update(network={}, memory_links=True, consensus=expecting(3))
+    members.defaults |= Settings(network={}, memory_links=True, consensus=expecting(3))
     members.voters = 3
 
 
@@ -164,7 +164,7 @@ async def test_lower_bootstrap_expect_ends_the_wait_for_good(
 async def test_cluster_without_the_setting_never_waits_even_if_it_is_set_later(
     members: Members, tmp_path: Path
 ) -> None:
-    members.defaults.update(consensus=expecting(None))
+    members.defaults |= Settings(consensus=expecting(None))
     (first,) = await restore(members, tmp_path)
     await first.group.execute(ONE)
     await first.restart(consensus=expecting(3))
@@ -185,7 +185,7 @@ async def test_forced_recovery_of_a_waiting_cluster_accepts_commands(
 async def test_waiting_machine_refuses_a_client_and_fires_its_timer_afterwards(
     members: Members, tmp_path: Path
 ) -> None:
-    members.defaults.update(machine=Tally)
+    members.defaults |= Settings(machine=Tally)
     (first,) = await restore(members, tmp_path, Tally.add_later())
     await asyncio.sleep(2)
     await assert_waits(first.group, Tally.add())
@@ -202,7 +202,7 @@ async def test_waiting_machine_refuses_a_client_and_fires_its_timer_afterwards(
 async def test_inherited_lease_does_not_run_out_during_the_wait(
     members: Members, tmp_path: Path
 ) -> None:
-    members.defaults.update(machine=KeyValue)
+    members.defaults |= Settings(machine=KeyValue)
     (first,) = await restore(members, tmp_path, Grant(10))
     await asyncio.sleep(15)
     for _ in range(2):

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import click
 
+from mosaik._util.logging import printable
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store
 from mosaik.admin.verify import StoreFindings, verify_store
 from mosaik.cli.options import (
@@ -21,7 +22,6 @@ from mosaik.cli.output import (
     format_suspect,
     print_json,
     print_lines,
-    printable,
     progress_bar,
 )
 from mosaik.encoding.digest import describe_group

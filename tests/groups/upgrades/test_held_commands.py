@@ -217,9 +217,9 @@ async def test_member_refuses_for_a_client_that_does_not_hold_its_commands(
     async with canary.client(shop()) as client:
         calls = client.execute(shop.add(1)), client.execute(order(shop), timeout=0.5)
         assert await outcome(canary.group.execute(shop.add(1), timeout=0.2)) == 11
-        added, error = await asyncio.gather(*calls, return_exceptions=True)
-        assert not isinstance(added, Exception)
-        assert "12 KiB" in str(error)
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert not isinstance(outcomes[0], Exception)
+        assert "12 KiB" in str(outcomes[1])
     assert await leader.group.query(ORDERS) == "0"
 
 

@@ -45,6 +45,8 @@ def find_problems(
         found = node.with_listen_problem(found, running)
         found = access.with_tickets(found, report)
         found += access.local_problems(running)
+        # It is not among `own_problems`, because a member of 0.14 takes an unknown code for ill health.
+        found += store.place_problems(running)
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
 
 
