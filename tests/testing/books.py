@@ -9,9 +9,11 @@ from dataclasses import dataclass
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
-from mosaik import Digest, Rejected
+import msgspec
+
+from mosaik import Digest, Rejected, Since
 from mosaik.machines import ApplyContext, LogId, StateMachine
 
 
@@ -195,3 +197,29 @@ class Total(StateMachine[int, int, int]):
 
     def query(self, query: int) -> int:
         return self.total // query
+
+
+class AddFirst(msgspec.Struct, tag="Add"):
+    amount: int
+
+
+class AddLater(msgspec.Struct, tag="Add"):
+    amount: int
+    bonus: Annotated[int, Since(2)] = 0
+
+
+class ForgetsVersion(StateMachine[AddLater, None, None]):
+    command_type = AddLater
+    query_type = result_type = None
+
+    def signature(self) -> Digest:
+        return Digest("forgets its version")
+
+    def apply(self, command: AddLater, context: ApplyContext) -> None:
+        pass
+
+    def query(self, query: None) -> None:
+        pass
+
+    def reset(self) -> None:
+        pass

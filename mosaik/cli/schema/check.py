@@ -15,6 +15,7 @@ from mosaik.machines.schema.calls.retired import recorded_calls
 from mosaik.primitives.call_names import TASK_PREFIX, describe_call
 from mosaik.primitives.machine_spec import MachineSpec, Schema
 from mosaik.replica.apply.kind import MachineKind
+from mosaik.replica.apply.versions.code import describe_forgotten_version
 from mosaik.services.operations.recorded_schema import RecordedSchema
 from mosaik.state_machine.protocol.schema_change import (
     SchemaChange,
@@ -129,6 +130,8 @@ def _other_machine(kind: MachineKind, spec: MachineSpec, other: str) -> SchemaCh
 
 
 def _compare(kind: MachineKind, spec: MachineSpec, earlier: Sequence[Schema]) -> list[SchemaChange]:
+    if forgotten := describe_forgotten_version(kind.machine):
+        return [needs_mark(forgotten, "")]
     for version, schema in enumerate(earlier, 1):
         changes = kind.code.compare(MachineSpec(version, spec.signature, schema))
         if refused := [each for each in changes if each.verdict is Verdict.NEEDS_MARK]:

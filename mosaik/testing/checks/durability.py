@@ -1,10 +1,12 @@
 """Check that every acknowledged command is in every replica's log at the reported index."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import combinations
 from typing import Any, Final
 
-from mosaik.encoding.codec import PlainCodec
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.errors import CodecError
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import SessionOp
 from mosaik.testing.offline import StoredLog
@@ -116,9 +118,13 @@ def _has_command(entry: Entry[Any] | None, command: Any) -> bool:
     # Some values do not equal their decoded form: NaN, objects without `__eq__`, or a tuple in a
     # field of type `Any`. Fall back to comparing the canonical encodings.
     stored = entry.command
-    return bool(stored == command) or _CODEC.encode_canonical(stored) == _CODEC.encode_canonical(
-        command
-    )
+    if stored == command or _CODEC.encode_canonical(stored) == _CODEC.encode_canonical(command):
+        return True
+    # After an upgrade, the log is read with the classes of a newer release, which may have more fields.
+    with suppress(CodecError):
+        encoded = Codec[Any](type(command)).encode(command)
+        return bool(Codec[Any](type(stored), strict=True).decode(encoded) == stored)
+    return False
 
 
 def _find_divergence(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:

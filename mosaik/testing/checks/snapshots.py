@@ -133,6 +133,16 @@ class Script:
             _modify(self._apply(machine, index))
         return machine
 
+    def changes_state(self) -> bool:
+        """Return True if any of the commands changes the state of a new machine."""
+        machine = self.machine_after(0)
+        initial = self._observe(machine, "")
+        for index in range(1, self.length + 1):
+            self._apply(machine, index)
+            if first_difference(initial, self._observe(machine, "")):
+                return True
+        return False
+
     def finish(self, machine: _Machine, cut: int) -> Observations:
         """Observe a machine, apply the commands from `cut` on, and observe it again."""
         seen = self._observe(machine, "")

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from mosaik.errors import ConfigError
+from mosaik.replica.apply.versions.code import describe_forgotten_version
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
 M = TypeVar("M", bound=StateMachine[Any, Any, Any])
@@ -68,6 +69,8 @@ def check_machine(
             "check_machine takes the class of a Machine or a StateMachine, or a function that creates "
             f"one, not {factory!r}"
         )
+    if forgotten := describe_forgotten_version(factory()):
+        raise ConfigError(forgotten)
     if isinstance(examples, int) and examples < 1:
         raise ConfigError(f"examples must be at least 1, not {examples}")
     Search(factory, invariant).check(examples)

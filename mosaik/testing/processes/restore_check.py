@@ -29,6 +29,7 @@ from mosaik.testing.checks.agreement import (
     read_states,
 )
 from mosaik.testing.checks.snapshots import Script, check_snapshots
+from mosaik.testing.processes.random_faults import VacuousRun
 from mosaik.testing.processes.recovery import ClusterControls, recover
 from mosaik.testing.recorder import AcknowledgedCommand
 
@@ -73,7 +74,13 @@ async def check_restore(
     if not has_reference and _has_own_snapshots(machine) and not may_be_durable(machine):
         commands = [each.command for each in sorted(acknowledged, key=lambda each: each.index)]
         script = Script(factory, commands, version=statuses[node]["machine_version"])
-        await asyncio.to_thread(check_snapshots, script, 2)
+        if not await asyncio.to_thread(script.changes_state):
+            raise VacuousRun(
+                "every node was restored from a snapshot, and the recorded commands leave a new machine "
+                "unchanged, so nothing shows that snapshot() and restore() are right. Send every "
+                "command through the recorder, also those that prepare the state"
+            )
+        await asyncio.to_thread(check_snapshots, script, 4)
 
 
 def _has_own_snapshots(machine: StateMachine[Any, Any, Any]) -> bool:

@@ -17,6 +17,7 @@ from mosaik.testing import (
     StoredLog,
     assert_nothing_lost,
 )
+from tests.testing.books import AddFirst, AddLater
 
 CODEC = Codec[Any](Map(str, int).command_type)
 COMMANDS = [Map.Insert(f"key-{number}", number) for number in range(1, 6)]
@@ -158,3 +159,16 @@ def test_check_fails_when_snapshot_is_of_another_log() -> None:
     log.snapshot = pruned(log_of(*COMMANDS[::-1]), 2, 4).snapshot
     with pytest.raises(AcknowledgedCommandLost, match="snapshot of one does not end with entry 4"):
         assert_nothing_lost(ACKNOWLEDGED, {"one": log})
+
+
+def test_check_finds_command_that_a_newer_release_reads_with_an_added_field() -> None:
+    def log_with(command: AddLater) -> dict[str, list[Entry[Any]]]:
+        codec = Codec[Any](AddLater)
+        sealed = seal(EntryKind.COMMAND, 1, 1, 0, codec.encode(command), 0).sealed
+        return {"one": [unseal(sealed, decode=codec.decode)]}
+
+    acknowledged = [AcknowledgedCommand(1, AddFirst(7))]
+    assert_nothing_lost(acknowledged, log_with(AddLater(7)))
+    for other in (AddLater(8), AddLater(7, bonus=1)):
+        with pytest.raises(AcknowledgedCommandLost):
+            assert_nothing_lost(acknowledged, log_with(other))

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from mosaik.testing import Cluster, Recorder, ReplicasDiffer, SnapshotDiffers
-from tests.testing.books import Place, Side
+from mosaik.testing import Cluster, Recorder, ReplicasDiffer, SnapshotDiffers, VacuousRun
+from tests.testing.books import Clear, Place, Side
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -84,4 +84,17 @@ async def test_wrong_restore_is_found_after_it_has_emptied_every_node(tmp_path: 
         await cluster.nodes[0].process.request("snapshot")
         await cluster.kill()
         with pytest.raises(SnapshotDiffers, match=r"snapshot\(\) or restore\(\) loses"):
+            await cluster.assert_consistent(recorder)
+
+
+async def test_run_is_vacuous_if_all_nodes_were_restored_and_no_recorded_command_has_an_effect(
+    tmp_path: Path,
+) -> None:
+    async with cluster_of(tmp_path, "Forgets", nodes=1) as cluster:
+        await place_orders(cluster)
+        recorder = Recorder()
+        await recorder.execute(cluster.nodes[0], Clear(Side.ASK))
+        await cluster.nodes[0].process.request("snapshot")
+        await cluster.kill()
+        with pytest.raises(VacuousRun, match="through the recorder"):
             await cluster.assert_consistent(recorder)
