@@ -83,6 +83,21 @@ async def assert_waits(group: AnyGroup, command: Any = ONE) -> None:
     assert "awaiting_members" in await codes(group)
 
 
+async def test_work_of_the_leader_starts_only_after_the_wait(
+    members: Members, tmp_path: Path
+) -> None:
+    (first,) = await restore(members, tmp_path)
+    tokens: asyncio.Queue[int] = asyncio.Queue()
+    async with asyncio.TaskGroup() as tasks:
+        leading = tasks.create_task(first.group.while_leader(tokens.put))
+        await assert_waits(first.group)
+        assert tokens.empty()
+        for _ in range(2):
+            await members.start()
+        assert await asyncio.wait_for(tokens.get(), 30)
+        leading.cancel()
+
+
 @pytest.mark.slow
 async def test_restored_cluster_refuses_commands_until_it_has_had_its_members(
     members: Members, tmp_path: Path, caplog: pytest.LogCaptureFixture

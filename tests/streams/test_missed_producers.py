@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 
 from mosaik import Network
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.primitives.peer import SecretKey
 from mosaik.streams import Gap
 from tests.streams.support import Nodes, Reader, consumer_of, producer_of
@@ -41,15 +44,28 @@ async def test_restart_of_the_producers_node_is_a_gap(nodes: Nodes) -> None:
     assert reader.gaps == [Gap(secret.peer, 0, is_exact=False)]
 
 
-async def test_gap_of_unknown_size_is_logged_without_a_count(
+async def test_restart_of_a_producer_that_closed_in_order_draws_no_warning(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level(logging.INFO, "mosaik.streams")
     consumer, secret = consumer_of(await nodes.start()).build(), SecretKey.generate()
     for number in range(2):
         node = await nodes.start(identity=secret)
         await produce_once(node, number)
+        assert await consumer.recv() == number
         await node.close()
-    assert [await consumer.recv(), await consumer.recv()] == [0, 1]
+    assert "continues with a new producer" in caplog.text
+    assert "missed" not in caplog.text
+
+
+async def test_gap_of_unknown_size_is_logged_without_a_count(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home, other = await nodes.pair()
+    consumer = consumer_of(home).build()
+    monkeypatch.setattr(DiscoveryService, "rejoins", 1)  # As after it had lost all its peers.
+    await produce_once(other, 0)
+    assert await consumer.recv() == 0
     assert "may have missed items" in caplog.text
 
 

@@ -401,10 +401,17 @@ class StoreCheck:
             reset = f"run `mosaik log reset {quote(self._url)} {option} --group {group}`"
         elif occupied or foreign:
             reset = f"configure an empty store and {reset}"
+        older = ""
+        if str(self._manifest.data_dir) not in expected and not _host(entry.url):
+            older = (  # A move to such a place keeps its source.
+                ". If the expected store is lost, no other member has the data, and move_from has kept the "
+                "old store, then instead configure the old store without move_from, and run `mosaik log "
+                f"reset {option} --group {entry.group[:10]}`. The node continues from the time of the move"
+            )
         return UnexpectedStore(
             f"the log of group {entry.group[:10]} is expected in {expected} (store id "
             f"{entry.store[:10]}), but {found}. {keep}. To give that log up and start with an empty "
-            f"one, losing what no other member holds, {reset}",
+            f"one, losing what no other member holds, {reset}{older}",
             expected=expected,
             found=found,
             part="peer" if foreign else "store",

@@ -114,6 +114,19 @@ def test_printed_command_deletes_source_that_was_kept(
 
 
 @pytest.mark.slow
+def test_printed_remedy_returns_to_the_kept_source_if_the_target_is_lost(node: Path) -> None:
+    (outside := node.with_name("unmounted")).mkdir()
+    target = url_of("sqlite", outside)
+    assert start(node, target, "lmdb") == [2, 2]
+    shutil.rmtree(outside)
+    with pytest.raises(GroupTerminated) as ended:
+        start(node, target, "lmdb")
+    [command] = re.findall(r"without move_from, and run `(.*?)`", str(ended.value))
+    subprocess.run([sys.executable, "-m", *shlex.split(command), "--yes"], check=True, timeout=120)
+    assert start(node, "lmdb", groups=1) == [2]
+
+
+@pytest.mark.slow
 def test_postponed_move_ignores_unrelated_group_and_accepts_override_with_target(
     node: Path,
 ) -> None:

@@ -174,8 +174,10 @@ async def test_held_command_keeps_the_order_and_fails_no_other_command(
     async with leader.client(shop()) as client:
         sender: Any = client if is_client else canary.group
         commands = shop.add(1), order(shop), shop.add(1), order(shop), shop.add(1)
-        calls = [sender.execute(each, timeout=2) for each in commands]
-        assert await asyncio.gather(*map(outcome, calls)) == [11, "Offline", 12, "Offline", 13]
+        calls = [sender.execute(each, timeout=600) for each in commands]
+        async with asyncio.timeout(30):  # The others wait for no part of that timeout.
+            assert await asyncio.gather(*map(outcome, calls)) == [11, "Offline", 12, "Offline", 13]
+        commands = shop.add(1), order(shop), order(shop), order(shop), order(shop)
         calls = [sender.execute(each, timeout=60) for each in commands]
         await asyncio.sleep(2)
         async with canary.client(OLD()) as bystander:

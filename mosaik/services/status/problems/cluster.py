@@ -29,7 +29,8 @@ TEXTS: Final = {
         "This cluster was restored, and refuses commands until it has {awaited} durable members. It has "
         "{found}.",
         "Start the other nodes with empty stores. If the backup was restored on them too, stop all but one, "
-        "run `mosaik log reset` on those, and start them again. To go on with fewer hosts, set "
+        "run `mosaik log reset URL --data-dir DIR` with the store's name or URL on those, and start them "
+        "again. To go on with fewer hosts, set "
         "bootstrap_expect to their number on every member, and restart them.",
     ),
     "incompatible_release": (

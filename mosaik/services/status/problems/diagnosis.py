@@ -47,7 +47,9 @@ def find_problems(
         found += access.local_problems(running)
         # It is not among `own_problems`, because a member of 0.14 takes an unknown code for ill health.
         found += store.place_problems(running)
-    return tuple(sorted(found, key=lambda each: each.severity != "critical"))
+    # The remedy of a restored cluster's wait also ends its split, and loses nothing.
+    found.sort(key=lambda each: (each.severity != "critical", each.code != "awaiting_members"))
+    return tuple(found)
 
 
 def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
