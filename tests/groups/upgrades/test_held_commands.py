@@ -164,6 +164,10 @@ async def test_field_with_another_name_ends_the_refusals(members: Members) -> No
     assert await canary.group.query(EUR.read(CURRENCY)) == "'EUR'"
 
 
+def note_end(ended: list[int], number: int, _: object) -> None:
+    ended.append(number)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_held_command_keeps_the_order_and_fails_no_other_command(
@@ -175,8 +179,12 @@ async def test_held_command_keeps_the_order_and_fails_no_other_command(
         sender: Any = client if is_client else canary.group
         commands = shop.add(1), order(shop), shop.add(1), order(shop), shop.add(1)
         calls = [sender.execute(each, timeout=600) for each in commands]
+        ended: list[int] = []
+        for number, call in enumerate(calls):
+            call.add_done_callback(partial(note_end, ended, number))
         async with asyncio.timeout(30):  # The others wait for no part of that timeout.
             assert await asyncio.gather(*map(outcome, calls)) == [11, "Offline", 12, "Offline", 13]
+        assert ended.index(1) < ended.index(2), "a held command could have been applied afterwards"
         commands = shop.add(1), order(shop), order(shop), order(shop), order(shop)
         calls = [sender.execute(each, timeout=60) for each in commands]
         await asyncio.sleep(2)
