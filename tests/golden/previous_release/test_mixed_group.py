@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, chdir, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -99,10 +100,13 @@ async def test_group_in_memory_has_an_origin_only_if_no_founder_is_old(
 
         await cluster.kill()
         earlier = len(tokens())
+
+        def has_token(term: int) -> bool:
+            return max(tokens()[earlier:], default=0) >= term
+
         await start([(last, old), (first, ROOT), (second, ROOT)])
         for node in first, last, second:
-            term = await lead(cluster, node)
-            await until(lambda term=term: max(tokens()[earlier:], default=0) >= term, TIMEOUT)
+            await until(partial(has_token, await lead(cluster, node)), TIMEOUT)
         assert tokens()[earlier:] == sorted({*tokens()[earlier:]})
         assert tokens()[-1] < 1000
 
