@@ -198,7 +198,7 @@ def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
         dialled.append(address)
         is_silent = address == "first" and dialled.count(address) > answers
         await asyncio.sleep(600 if is_silent else duration)
-        return Mock(), Mock(election_timeout=1.0, status=Mock(cluster=b"")), 0.0
+        return Mock(), Mock(election_timeout=1.0, status=Mock(cluster=b""))
 
     async def rush(_: AnyClient) -> None:
         dispatchers = [Mock(connection=None) for _ in range(48)]

@@ -14,7 +14,7 @@ GUIDE = Path(__file__).parents[4] / "docs/how-to/deploy.md"
 
 def config_for(root: Path, port: int, ports: list[int]) -> str:
     """Return the guide's file, with local addresses and paths."""
-    (config,) = re.findall(r"```toml\n(.*?)\[monitoring\]", GUIDE.read_text(), re.DOTALL)
+    (config,) = re.findall(r"```toml\n([^`]*?)\[monitoring\]", GUIDE.read_text())
     values = {
         "data_dir": str(root / "data"),
         "listen": f"127.0.0.1:{port}",

@@ -1,0 +1,15 @@
+"""The limit and the reasons of a command that is held; see `mosaik.replica.apply.versions.defaults`.
+
+They are apart from that module, because a client needs them and must not load the consensus core.
+"""
+
+from typing import Final
+
+#: The most seconds that a command waits behind a held one.
+MAX_WAIT_BEHIND: Final = 0.25
+#: Why a command waits for the leader, and why that of a client with a credential is held.
+AWAITS_LEADER: Final = "the leader has yet to record a new default"
+NEEDS_MEMBER: Final = (
+    "it relies on a new default, which a client with a credential cannot have recorded. Deploy the "
+    "client's code on a member that the client can reach"
+)
