@@ -402,11 +402,12 @@ class StoreCheck:
         elif occupied or foreign:
             reset = f"configure an empty store and {reset}"
         older = ""
-        if str(self._manifest.data_dir) not in expected and not _host(entry.url):
-            older = (  # A move to such a place keeps its source.
+        # A move to a place outside the data directory keeps its source.
+        if _is_outside(entry.url, self._manifest.data_dir):
+            older = (
                 ". If the expected store is lost, no other member has the data, and move_from has kept the "
-                "old store, then instead configure the old store without move_from, and run `mosaik log "
-                f"reset {option} --group {entry.group[:10]}`. The node continues from the time of the move"
+                "old store, then first configure the old store without move_from, and give the reset no "
+                "URL. The node then continues from the time of the move"
             )
         return UnexpectedStore(
             f"the log of group {entry.group[:10]} is expected in {expected} (store id "
@@ -464,6 +465,15 @@ def _has_location(url: str) -> bool:
     except ConfigError:
         return True
     return bool(parsed.path or parsed.host)
+
+
+def _is_outside(url: str, data_dir: Path) -> bool:
+    """Return True for a store in local files that are not in the data directory."""
+    with suppress(ConfigError):
+        parsed = StorageURL.parse(url)
+        if not parsed.host and (path := parsed.file_path()) is not None:
+            return not path.is_relative_to(data_dir.absolute())
+    return False
 
 
 def _is_openable(*urls: str) -> bool:

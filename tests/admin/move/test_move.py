@@ -121,7 +121,7 @@ def test_printed_remedy_returns_to_the_kept_source_if_the_target_is_lost(node: P
     shutil.rmtree(outside)
     with pytest.raises(GroupTerminated) as ended:
         start(node, target, "lmdb")
-    [command] = re.findall(r"without move_from, and run `(.*?)`", str(ended.value))
+    [command] = re.findall(r"run `(.*?)`.*old store without move_from", str(ended.value))
     subprocess.run([sys.executable, "-m", *shlex.split(command), "--yes"], check=True, timeout=120)
     assert start(node, "lmdb", groups=1) == [2]
 
