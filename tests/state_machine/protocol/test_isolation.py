@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from mosaik import CommandFailed, Consistency, Machine, command, query
-from mosaik.machines import KeyValue
+from mosaik import CommandFailed, Consistency, Digest, Machine, command, query
+from mosaik.machines import ApplyContext, KeyValue, StateMachine
 from mosaik.machines.key_value import Get
 from mosaik.testing import MachineHarness
 from tests.replica.snapshots.sole_voter import running
@@ -55,6 +55,31 @@ async def test_commands_replays_and_queries_run_in_context_of_join(
                 await group.execute(Shares.fail())
             assert await group.query(Shares.distinct()) == {"0.3333 kg"}
         assert third() == "0.33 lb"
+
+
+class Thirds(StateMachine[int, None, str]):
+    command_type, query_type, result_type = int, type(None), str
+
+    def signature(self) -> Digest:
+        return Digest("thirds")
+
+    def reset(self) -> None:
+        pass
+
+    def apply(self, command: int, context: ApplyContext) -> str:
+        decimal.DefaultContext.prec = command
+        return third()
+
+    def query(self, query: None) -> str:
+        return ""
+
+
+async def test_each_command_of_a_batch_runs_in_context_of_join_even_if_one_changes_the_default(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(decimal.DefaultContext, "prec", 4)
+    async with running(tmp_path, Thirds()) as group:
+        assert (await group.execute_many(range(5, 25))).results == ["0.3333 kg"] * 20
 
 
 def test_harness_isolates_like_group() -> None:
