@@ -235,6 +235,12 @@ def has_session(payload: bytes) -> bool:
     return bool(payload) and payload[0] == SESSION_MARK
 
 
+def session_of(payload: bytes) -> bytes:
+    """Return the encoded session id of a valid submitted payload, or no bytes if it has no session."""
+    start = len(stamp_of(payload))
+    return payload[start + 2 : start + 10] if payload.startswith(_MARK, start) else b""
+
+
 def fingerprint_of(canonical: bytes) -> bytes:
     """Return the hash of a command that follows the hashes of its idempotency key."""
     return blake3(canonical).digest(FINGERPRINT_SIZE)

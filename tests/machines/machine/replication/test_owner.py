@@ -18,7 +18,6 @@ from tests.support.fakes import FakeStore
 def test_only_a_long_slice_is_followed_by_a_pause(seconds: float, steps: int) -> None:
     port = Mock(core=Mock(is_holding_messages=False))
     evaluator = Mock(deadline=-inf, queued_commands=1)
-    evaluator.step.return_value.is_forwarded = False
     runner = Mock(definition=Mock(code_files=None))  # It has no task that runs in a process.
     with (
         patch("asyncio.get_running_loop", return_value=Mock(time=lambda: seconds)),

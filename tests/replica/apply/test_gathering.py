@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from mosaik.machines.machine.replication.leader.gathering import EXPECTED_FOR, MAX_WAIT, Gathering
+from mosaik.replica.apply.gathering import EXPECTED_FOR, MAX_WAIT, Gathering
 
 
 def expecting(commands: int, commit_seconds: float = inf) -> Gathering:
