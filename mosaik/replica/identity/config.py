@@ -179,6 +179,7 @@ class _Arguments(Changes, total=False):
     allow_unserved_logs: bool
     safe_mode: bool
     task_grace_period: Seconds
+    max_pending_bytes: int
 
 
 @dataclass(frozen=True, init=False, slots=True)
@@ -238,6 +239,9 @@ class ConsensusConfig:
             ``auto_upgrade=False``. Commands, queries and leases work as usual. Default: False.
         task_grace_period: How long this node waits for running tasks before it stops or transfers its
             leadership. It serves commands meanwhile. Default: 8 s.
+        max_pending_bytes: How much memory the unfinished commands of this node may take, with the callers'
+            objects and futures, before a further call raises `Offline`. One command or batch may be
+            larger. Default: 64 MiB, which suits a container of 256 MiB.
 
     Raises:
         ConfigError: A name is unknown, a value is out of range, or two values contradict each other.
@@ -266,6 +270,9 @@ class ConsensusConfig:
     allow_unserved_logs: bool = _parameter(False, _flag)
     safe_mode: bool = _parameter(False, _flag)
     task_grace_period: float = _parameter(8.0, seconds)  # Docker kills after 10 s.
+    max_pending_bytes: int = _parameter(
+        64 << 20, partial(_require_int, minimum=1 << 20, maximum=1 << 40)
+    )
 
     def __init__(self, **arguments: Unpack[_Arguments]) -> None:
         known = {each.name: each for each in fields(self)}
@@ -523,6 +530,10 @@ class ConsensusConfigBuilder:
     def with_task_grace_period(self, value: Seconds) -> Self:
         """Set how long a stop or a transfer of leadership waits for running tasks."""
         return self._with(task_grace_period=value)
+
+    def with_max_pending_bytes(self, value: int) -> Self:
+        """Set how many bytes of memory this node's unfinished commands may take."""
+        return self._with(max_pending_bytes=value)
 
     def _with(self, **changes: Unpack[_Arguments]) -> Self:
         settings = {**dict(self._settings), **changes}

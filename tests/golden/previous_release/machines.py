@@ -1,6 +1,7 @@
 """The application that both releases run."""
 
 import asyncio
+import os
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
@@ -8,6 +9,7 @@ from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from importlib.metadata import entry_points
+from itertools import count, islice
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,10 +18,12 @@ from opentelemetry.sdk.trace import TracerProvider
 
 import mosaik
 from mosaik import (
+    Consistency,
     Group,
     GroupTerminated,
     IndexOf,
     Machine,
+    MosaikError,
     Rejected,
     Table,
     TaskRun,
@@ -33,7 +37,7 @@ SOURCE = str(Path(mosaik.__file__).parents[1])
 _BACKENDS = entry_points(group="mosaik.storage")
 #: The file, beside the members' configuration, to which each leader appends its fencing token.
 TOKENS = "tokens"
-_leading: dict[object, asyncio.Task[None]] = {}
+_working: dict[object, asyncio.Future[Any]] = {}
 
 
 def start_tracing() -> None:
@@ -43,12 +47,12 @@ def start_tracing() -> None:
 def traced_ledger() -> "Ledger":
     start_tracing()
     if sys.argv[1:2] == ["node"]:
-        _record_tokens(Path(sys.argv[sys.argv.index("--config") + 1]).with_name(TOKENS))
+        _work_on_members(Path(sys.argv[sys.argv.index("--config") + 1]).with_name(TOKENS))
     return Ledger()
 
 
-def _record_tokens(path: Path) -> None:
-    """Run work under `while_leader` in each group. `mosaik node` gives its handles to no other code."""
+def _work_on_members(path: Path) -> None:
+    """Lead with `while_leader` and call `feed`. `mosaik node` gives its handles to no other code."""
     initialize = vars(Group)["__init__"]
 
     async def lead(group: Group[Any, Any, Any]) -> None:
@@ -61,10 +65,28 @@ def _record_tokens(path: Path) -> None:
 
     def initialize_and_lead(group: Group[Any, Any, Any], running: Any) -> None:
         initialize(group, running)
-        if group.id not in _leading:
-            _leading[group.id] = asyncio.create_task(lead(group))
+        if group.id not in _working:
+            feeding = [_feed(group)] if isinstance(running.machine, Ledger) else []
+            _working[group.id] = asyncio.gather(lead(group), *feeding)
 
     setattr(Group, "__init__", initialize_and_lead)  # noqa: B010 - the type checkers refuse an assignment
+
+
+async def _feed(group: Group[Any, Any, Any]) -> None:
+    """Feed a burst of numbers whenever there are new receipts, so that it pauses when the clients do."""
+    numbers, seen = count(1), 0
+    with suppress(GroupTerminated):
+        while True:
+            await asyncio.sleep(0.1)
+            try:
+                before, seen = seen, await group.query(Ledger.size(), Consistency.WEAK)
+                burst = islice(numbers, 20 if seen != before else 0)
+                calls = [group.feed(Ledger.note(os.getpid(), SOURCE, each)) for each in burst]
+                await asyncio.gather(*calls, return_exceptions=True)
+            except GroupTerminated:
+                raise
+            except MosaikError:
+                continue  # This member is not ready. A command of `feed` may be lost in any case.
 
 
 def read_tokens(directory: Path) -> dict[str, list[tuple[int, str]]]:
@@ -133,6 +155,11 @@ class Ledger(Machine, name="ledger", tasks=[notify], events=[Payment], rejection
     settled: dict[int, int] = {}
     #: The trace in which each receipt's timer has fired.
     timer_traces: dict[int, int] = {}
+    #: The last number that each process has fed, and the numbers that came twice or out of order.
+    fed: dict[int, int] = {}
+    misordered: dict[int, int] = {}
+    #: How many numbers were fed, by the `SOURCE` of the member and that of the leader.
+    fed_between: dict[tuple[str, str], int] = {}
 
     @command
     def pay(self, payment: Payment) -> Receipt:
@@ -163,6 +190,21 @@ class Ledger(Machine, name="ledger", tasks=[notify], events=[Payment], rejection
     @command
     def mark_notified(self, position: int, source: str) -> None:
         self.notified[len(self.notified)] = position, source
+
+    @command
+    def note(self, process: int, source: str, number: int) -> None:
+        if number <= self.fed.get(process, 0):
+            self.misordered[process] = number
+        self.fed[process] = number
+        self.fed_between[source, SOURCE] = self.fed_between.get((source, SOURCE), 0) + 1
+
+    @query
+    def notes(self) -> tuple[list[tuple[str, str]], list[int]]:
+        return [*self.fed_between], [*self.misordered.values()]
+
+    @query
+    def size(self) -> int:
+        return len(self.receipts)
 
     @query
     def notifications(self) -> list[tuple[int, str]]:

@@ -6,6 +6,7 @@
 
 import argparse
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -84,6 +85,7 @@ async def upgrade(
         receipts, _ = await first.query(Ledger.contents())
         traced = await first.query(Ledger.traced())
         notified = await first.query(Ledger.notifications())
+        fed_between, misordered = await first.query(Ledger.notes())
 
         # Every member rewrites the store that the old release has created. The plugin has no `rewrite`.
         purge = await deployment.operators[0].purge()
@@ -103,6 +105,9 @@ async def upgrade(
     assert {Path(source) for _, source in notified} >= {old.source, new.source}
     pairs = {(each.payment.payer, Path(each.leader)) for each in receipts}
     assert pairs >= {(client, leader.source) for client in clients for leader in (old, new)}
+    assert not misordered, "commands of feed were applied twice or out of order"
+    both = str(old.source), str(new.source)
+    assert {*fed_between} >= {*product(both, both)}
     for receipt, timer_trace in traced:
         assert timer_trace == receipt.trace_id == trace_id_of(receipt.payment), receipt
     return {"upgrades": 1, "payments": len(receipts), "traced timers": len(traced)}

@@ -12,11 +12,11 @@ import pytest
 
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import Offline, OutcomeUnknown
-from mosaik.replica.requests import queue
 from mosaik.replica.requests.session import OwnSession
 from tests.groups.upgrades.rollout import Rollout, rollout
 from tests.machines.schema.calls.support import release
 from tests.planting import Change, edits
+from tests.support.probes import requests_of
 
 pytestmark = pytest.mark.slow
 
@@ -92,10 +92,9 @@ def test_command_of_feed_does_not_overtake_a_held_one() -> None:
         run(group, "follower", work)
 
 
-def test_held_commands_count_against_the_limit_of_the_queue(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_held_commands_count_against_the_limit_of_the_queue() -> None:
     async def work(target: Any) -> None:
+        requests_of(target)._queue.limit = 10_000
         calls = [target.execute(Shop.add(0), timeout=0.3)]
         await asyncio.sleep(0.1)
         with pytest.raises(Offline, match="already waiting on this node"):
@@ -103,7 +102,6 @@ def test_held_commands_count_against_the_limit_of_the_queue(
         await asyncio.gather(*calls, return_exceptions=True)
 
     with without_last_member() as group:
-        monkeypatch.setattr(queue, "MAX_QUEUED_COMMANDS", 10)
         run(group, "leader", work)
 
 

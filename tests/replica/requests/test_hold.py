@@ -9,7 +9,6 @@ import pytest
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
 from mosaik.primitives.position import Index, IndexRange
 from mosaik.replica.calls.results import Pending
-from mosaik.replica.requests import queue
 from mosaik.replica.requests.request import MAX_BATCH_COMMANDS
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 
@@ -142,16 +141,15 @@ async def test_cancelling_a_held_call_keeps_its_place() -> None:
     assert (last_sent(harness), outcome(two)) == ([b"one", b"two"], 6)
 
 
-@pytest.mark.parametrize(("limit", "value"), [("MAX_HELD", 2), ("MAX_HELD_BYTES", 8)])
-async def test_calls_beyond_the_limit_fail_at_once_and_held_ones_stay(
-    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
-) -> None:
-    monkeypatch.setattr(queue, limit, value)
+async def test_call_beyond_the_limit_raises_and_held_ones_stay() -> None:
     harness = PipelineHarness()
+    harness.queue.limit = 3000
     harness.submit("first")
     harness.send(None)
-    calls = [harness.submit("four") for _ in range(3)]
-    assert [outcome(call) for call in calls] == [None, None, Offline]
+    calls = [harness.submit("four") for _ in range(2)]
+    with pytest.raises(Offline, match="no leader is known"):
+        harness.submit("four")
+    assert [outcome(call) for call in calls] == [None, None]
     harness.accepted(harness.send(), first=5, term=1, applied=4)
     assert len(last_sent(harness)) == 3
     assert outcome(harness.submit("later")) is None
