@@ -55,85 +55,60 @@ markdown_extensions:
       toc_depth: 3
 
 nav:
-  - Start here:
+  - Start:
       - index.md
+      - Tutorial: tutorial.md
       - how-to/join-a-group.md
       - how-to/choose-storage.md
       - how-to/write-a-store.md
       - how-to/test-crash-recovery.md
   - Build a service:
-      - Tutorial: tutorial.md
       - how-to/write-a-state-machine.md
       - how-to/build-a-web-service.md
-      - how-to/deploy.md
-      - how-to/upgrade-an-application.md
-  - Machines:
-      - how-to/run-tasks.md
-      - how-to/use-timers.md
-      - how-to/index-records.md
-      - how-to/change-many-rows.md
-      - how-to/keep-a-ledger.md
-      - how-to/inspect-the-state.md
-      - how-to/import-and-export.md
-      - how-to/search-for-bugs.md
-      - reference/machines.md
-      - reference/tasks.md
-      - reference/types.md
-      - reference/rows-on-disk.md
-      - reference/row-files.md
-      - explanation/machine-or-state-machine.md
-      - how-to/implement-state-machine.md
-  - Storage:
-      - Backends:
-          - how-to/share-a-database.md
-          - reference/storage-backends.md
-      - Stores of your own:
-          - how-to/write-an-async-store.md
-          - reference/custom-stores.md
-          - reference/storage-rules.md
-          - reference/storage-engines.md
-      - Crash tests:
-          - how-to/test-with-a-database-server.md
-          - how-to/check-linearizability.md
-  - Build on it:
       - how-to/run-in-your-server.md
-      - how-to/serve-with-django.md
-      - Clients:
-          - how-to/use-a-client.md
-          - how-to/use-without-asyncio.md
-          - how-to/retry-commands.md
-      - Building blocks:
-          - how-to/use-the-key-value-store.md
-          - how-to/use-locks-and-elections.md
-          - how-to/watch-changes.md
-          - how-to/use-collections.md
-          - how-to/use-streams.md
-          - how-to/run-many-groups.md
-      - etcd's clients:
-          - how-to/run-patroni.md
-          - how-to/move-from-etcd.md
+      - how-to/use-a-client.md
+      - how-to/run-tasks.md
+      - how-to/inspect-the-state.md
+      - how-to/upgrade-an-application.md
+      - how-to/search-for-bugs.md
+      - how-to/implement-state-machine.md
+  - Use building blocks:
+      - how-to/use-the-key-value-store.md
+      - how-to/use-locks-and-elections.md
+      - how-to/watch-changes.md
+      - how-to/use-collections.md
+      - how-to/use-streams.md
+      - how-to/run-many-groups.md
+      - how-to/move-from-etcd.md
   - Operate:
       - Run:
-          - how-to/runbook.md
-          - Reported problems: reference/problems.md
+          - how-to/deploy.md
           - how-to/administer-a-cluster.md
-          - how-to/change-timeouts.md
-          - how-to/use-read-leases.md
-      - Monitor:
           - how-to/monitor.md
-          - how-to/trace-requests.md
-          - how-to/use-the-dashboard.md
+          - how-to/runbook.md
+          - how-to/upgrade-mosaik.md
+          - how-to/use-read-leases.md
       - Keep the data:
-          - how-to/manage-snapshots.md
-          - how-to/keep-rows-on-disk.md
           - how-to/back-up-and-move.md
           - how-to/recover.md
+          - how-to/manage-snapshots.md
+          - how-to/keep-rows-on-disk.md
+          - how-to/share-a-database.md
           - how-to/erase-data.md
       - Secure:
           - how-to/issue-credentials.md
           - how-to/require-tickets.md
-          - how-to/rotate-the-group-key.md
           - how-to/encrypt-at-rest.md
+  - Understand:
+      - explanation/guarantees.md
+      - explanation/consensus.md
+      - explanation/membership.md
+      - explanation/storage.md
+      - explanation/storage-faults.md
+      - explanation/effects.md
+      - explanation/busy-applications.md
+      - faq.md
+      - glossary.md
   - Reference:
       - reference/api/index.md
       - Python API:
@@ -156,47 +131,20 @@ nav:
           - reference/api/monitoring.md
       - In your code:
           - reference/groups.md
-          - reference/many-groups.md
+          - reference/machines.md
+          - reference/types.md
           - reference/clients.md
-          - reference/blocking.md
-          - reference/streams.md
           - reference/etcd.md
+      - Storage:
+          - reference/storage-backends.md
+          - reference/custom-stores.md
+          - reference/storage-rules.md
       - In operation:
           - reference/configuration.md
           - reference/cli.md
-          - reference/administration.md
-          - reference/deployment.md
-          - reference/recovery.md
+          - reference/problems.md
           - reference/metrics.md
           - reference/network.md
       - reference/limits.md
       - reference/platforms.md
-      - reference/upgrades.md
       - reference/rust-crate.md
-      - faq.md
-      - glossary.md
-  - Explanation:
-      - explanation/guarantees.md
-      - explanation/effects.md
-      - explanation/consensus.md
-      - explanation/membership.md
-      - explanation/storage.md
-      - explanation/snapshots.md
-      - explanation/backups.md
-      - explanation/leases.md
-      - explanation/versions.md
-      - explanation/failed-commands.md
-      - explanation/storage-faults.md
-      - explanation/network.md
-      - explanation/busy-applications.md
-  - Internals:
-      - internals/index.md
-      - internals/architecture.md
-      - internals/testing.md
-      - internals/security.md
-      - internals/simulator.md
-      - internals/benchmarks.md
-      - internals/formats.md
-      - internals/store-format.md
-      - internals/page-file.md
-      - internals/idempotency-keys.md

@@ -87,7 +87,7 @@ def main(arguments: Sequence[str]) -> int:
         if not options.json:
             print(f"### {name}\n\n{text}\n", flush=True)
         if options.write:
-            write(DOCS / "internals" / "benchmarks.md", name, text)
+            write(DOCS.parent / "bench" / "RESULTS.md", name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
     return int(has_failed)

@@ -49,7 +49,7 @@ The packages form five layers. Each package imports only those that are listed b
 
 The directory ``migrations`` holds the Alembic scripts of the SQL backends.
 
-docs/internals/architecture.md has a picture. docs/glossary.md defines the terms.
+design/architecture.md has a picture. docs/glossary.md defines the terms.
 
 The names below, except the errors, are imported on first use, so that `import mosaik` is fast.
 """

@@ -60,7 +60,7 @@ jobs:
       - run: pytest -ra
         working-directory: examples/mosaik-storage-pg
 
-  # See docs/reference/platforms.md, and "What depends on the interpreter" in docs/internals/architecture.md.
+  # See docs/reference/platforms.md, and "What depends on the interpreter" in design/architecture.md.
   platforms:
     strategy:
       fail-fast: false

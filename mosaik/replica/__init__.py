@@ -22,5 +22,5 @@ Each entry imports only those below it.
 * `identity/` and `calls/` have the types that clients need too.
 
 Everything here runs on the event loop. Only the work on the store, snapshots and files runs on threads.
-docs/internals/architecture.md follows a command through these parts.
+design/architecture.md follows a command through these parts.
 """

@@ -26,7 +26,7 @@ __all__ = [
 ROOT: Final = Path(__file__).resolve().parents[2]
 README: Final = ROOT / "README.md"
 DOCS: Final = ROOT / "docs"
-PAGES: Final = [README, ROOT / "CONTRIBUTING.md", *sorted(DOCS.rglob("*.md"))]
+PAGES: Final = [README, ROOT / "CONTRIBUTING.md", *sorted([*DOCS.rglob("*.md"), *ROOT.glob("design/*.md")])]
 STORE_PAGE: Final = DOCS / "how-to" / "write-a-store.md"
 
 _CAPTION: Final = r"^\*\*`([^`]+)`\*\*(?:, continued)?$"

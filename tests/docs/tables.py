@@ -75,7 +75,7 @@ def rules_of(guarantee: Guarantee) -> Iterator[str]:
 
 
 def main() -> None:
-    simulator = DOCS / "internals" / "simulator.md"
+    simulator = DOCS.parent / "design" / "simulator.md"
     write(simulator, "faults", "\n".join(faults()))
     write(simulator, "bugs", "\n".join(bugs()))
     for guarantee in Guarantee:

@@ -29,7 +29,7 @@ from mosaik.streams import wire as streams
 from mosaik.transport import frames
 from tests.docs.pages import DOCS
 
-_PAGE: Final = (DOCS / "internals" / "formats.md").read_text("utf-8")
+_PAGE: Final = (DOCS.parent / "design" / "formats.md").read_text("utf-8")
 _NAMED_PROTOCOLS: Final = {
     "Discovery": discovery.PROTOCOL,
     "Clients": clients.PROTOCOL,

@@ -6,7 +6,7 @@ import re
 
 from tests.docs.pages import ROOT
 
-TEXT = (ROOT / "docs/internals/security.md").read_text()
+TEXT = (ROOT / "design/security.md").read_text()
 
 
 def test_every_named_test_exists() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.simulation import Property
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "internals" / "simulator.md"
+PAGE = Path(__file__).resolve().parents[3] / "design" / "simulator.md"
 
 
 def test_page_names_every_property() -> None:
